@@ -8,7 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use evermint_core::apply::apply;
-use evermint_core::command::{Command, NewRefresh, Proposal};
+use evermint_core::command::{
+    AssignShards, Bootstrap, Command, CommitMint, CreateProvider, CreateSandbox, GrantTicket,
+    NewRefresh, Proposal,
+};
 use evermint_core::credential::{Reason, RefreshConfig};
 use evermint_core::id::{
     CredentialId, CredentialKey, InstallationId, Name, ProviderId, ProviderType, ReplicaId,
@@ -141,19 +144,19 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
     };
     let settings = Settings::default();
     let shards = settings.shards;
-    world.apply(Command::Bootstrap {
+    world.apply(Command::Bootstrap(Bootstrap {
         settings,
         data_key: DataKeyId(1),
         wrapped: keyring.first_data_key()?,
         installation: InstallationId(1),
         peer_address: String::new(),
         api_address: String::new(),
-    })?;
+    }))?;
     keyring.follow(&world.state)?;
-    world.apply(Command::AssignShards {
+    world.apply(Command::AssignShards(AssignShards {
         based_on: 0,
         moves: (0..shards).map(|s| (ShardId(s), me, session)).collect(),
-    })?;
+    }))?;
     let providers = 0..population.count.div_ceil(PER_PROVIDER);
     for (provider, url) in providers.zip(population.token_urls.iter().cycle()) {
         let id = ProviderId(provider as u128 + 1);
@@ -175,7 +178,7 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
             refreshes.insert(credential.key, refresh);
         }
         let keys: Vec<CredentialKey> = refreshes.keys().cloned().collect();
-        world.apply(Command::CreateProvider {
+        world.apply(Command::CreateProvider(CreateProvider {
             id,
             workspace: workspace.clone(),
             name: Name::new(format!("provider-{provider}"))?,
@@ -183,18 +186,18 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
             config: BTreeMap::new(),
             credentials: BTreeMap::new(),
             refreshes,
-        })?;
+        }))?;
         for key in keys {
             world.mint(CredentialId { provider: id, key }, keyring)?;
         }
     }
-    world.apply(Command::CreateSandbox {
+    world.apply(Command::CreateSandbox(CreateSandbox {
         id: SandboxId(1),
         workspace,
         name: Name::new(SANDBOX)?,
         providers: vec![ProviderId(1)],
         identity: None,
-    })?;
+    }))?;
     Ok(world.state)
 }
 
@@ -233,7 +236,7 @@ impl World {
             .context("a shard")?;
         let refresh = credential.refresh.as_ref().context("a refresh")?;
         let ticket = TicketId(self.requests);
-        let grant = Command::GrantTicket {
+        let grant = Command::GrantTicket(GrantTicket {
             credential: id.clone(),
             ticket,
             owner: shard.replica,
@@ -244,11 +247,11 @@ impl World {
             expected_attempt: credential.attempt,
             reason: Reason::First,
             budget_ms: 0,
-        };
+        });
         self.apply(grant)?;
         let token = Secret::new(vec![b'x'; TOKEN_BYTES]);
         let token = keyring.seal(&Context::value(&id, &id.key), &token)?;
-        self.apply(Command::CommitMint {
+        self.apply(Command::CommitMint(CommitMint {
             ticket,
             mint: SealedMint {
                 outputs: BTreeMap::from([(id.key.clone(), token)]),
@@ -257,6 +260,6 @@ impl World {
                 material_lifetimes_ms: BTreeMap::new(),
             },
             credential: id,
-        })
+        }))
     }
 }

@@ -210,8 +210,8 @@ impl CredentialState {
 /// Failpoints before and after the proposals of a mint.
 const fn points(command: &Command) -> Option<(Point, Point)> {
     match command {
-        Command::GrantTicket { .. } => Some((Point::BeforeTicket, Point::AfterTicket)),
-        Command::CommitMint { .. } => Some((Point::BeforeCommit, Point::AfterCommit)),
+        Command::GrantTicket(_) => Some((Point::BeforeTicket, Point::AfterTicket)),
+        Command::CommitMint(_) => Some((Point::BeforeCommit, Point::AfterCommit)),
         _ => None,
     }
 }

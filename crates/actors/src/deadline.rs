@@ -183,7 +183,7 @@ impl TicketCheck {
 mod tests {
     use std::collections::BTreeMap;
 
-    use evermint_core::command::Command;
+    use evermint_core::command::{Command, ConfigureRefresh, ExpireTicket, GrantTicket};
     use evermint_core::credential::{Reason, RefreshConfig};
     use evermint_core::id::{Attempt, CredentialKey, Generation};
     use evermint_core::settings::Settings;
@@ -202,17 +202,17 @@ mod tests {
             key: CredentialKey::new("TOKEN").unwrap(),
         };
         let strategy = Strategy::OAuth2RefreshToken;
-        let configured = cluster.apply(Command::ConfigureRefresh {
+        let configured = cluster.apply(Command::ConfigureRefresh(ConfigureRefresh {
             credential: credential.clone(),
             config: RefreshConfig::new(strategy, "https://issuer.example/token"),
             material: BTreeMap::new(),
             expires_at: None,
-        });
+        }));
         configured.outcome.unwrap();
         let state = cluster.state();
         let known = &state.credentials[&credential];
         let (owner, session) = cluster.identity();
-        let granted = cluster.apply(Command::GrantTicket {
+        let granted = cluster.apply(Command::GrantTicket(GrantTicket {
             credential: credential.clone(),
             ticket: TICKET,
             owner,
@@ -223,7 +223,7 @@ mod tests {
             expected_attempt: Attempt(0),
             reason: Reason::First,
             budget_ms: 1_000,
-        });
+        }));
         granted.outcome.unwrap();
         (cluster, credential)
     }
@@ -244,7 +244,7 @@ mod tests {
 
         cluster.heal();
         let ticket = TICKET;
-        cluster.apply(Command::ExpireTicket { credential, ticket });
+        cluster.apply(Command::ExpireTicket(ExpireTicket { credential, ticket }));
         let refused = check.confirm().await;
         assert_eq!(refused, Err("the ticket has ended".to_owned()));
     }

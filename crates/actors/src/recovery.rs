@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Done};
+use evermint_core::command::{AbandonTicket, Command, CommitMint, Done};
 use evermint_core::credential::Phase;
 use evermint_core::id::CredentialId;
 use evermint_core::port::{Change, Touched};
@@ -137,12 +137,12 @@ async fn settle(app: &AppState, id: &CredentialId) -> bool {
     let mut settled = true;
     for command in propose {
         let what = match &command {
-            Command::CommitMint {
+            Command::CommitMint(CommitMint {
                 credential, ticket, ..
-            } => {
+            }) => {
                 format!("response of mint {ticket} for {credential}")
             }
-            Command::AbandonTicket { credential, ticket } => {
+            Command::AbandonTicket(AbandonTicket { credential, ticket }) => {
                 format!("unused ticket {ticket} for {credential}")
             }
             other => other.name().to_owned(),

@@ -7,7 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use evermint_actors::{Config, Journal, Responses, Tree};
-use evermint_core::command::Command;
+use evermint_core::command::{
+    Command, ConfigureRefresh, ExpireTicket, GrantTicket, RevokeProvider, RevokeRefresh,
+    RotateCredential,
+};
 use evermint_core::credential::{Credential, Phase, Reason, RefreshConfig, TicketEnd, Verdict};
 use evermint_core::id::*;
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
@@ -110,19 +113,26 @@ impl World {
             .keyring()
             .seal(&material, &Secret::from("rt-0"))
             .unwrap();
-        let answer = self.cluster.apply(Command::ConfigureRefresh {
-            credential,
-            config: RefreshConfig {
-                outputs: outputs
-                    .iter()
-                    .map(|(output, key)| ((*output).to_owned(), CredentialKey::new(*key).unwrap()))
-                    .collect(),
-                revoke_url: "https://issuer.example/revoke".to_owned(),
-                ..RefreshConfig::new(Strategy::OAuth2RefreshToken, "https://issuer.example/token")
-            },
-            material: BTreeMap::from([("refresh_token".to_owned(), sealed)]),
-            expires_at: None,
-        });
+        let answer = self
+            .cluster
+            .apply(Command::ConfigureRefresh(ConfigureRefresh {
+                credential,
+                config: RefreshConfig {
+                    outputs: outputs
+                        .iter()
+                        .map(|(output, key)| {
+                            ((*output).to_owned(), CredentialKey::new(*key).unwrap())
+                        })
+                        .collect(),
+                    revoke_url: "https://issuer.example/revoke".to_owned(),
+                    ..RefreshConfig::new(
+                        Strategy::OAuth2RefreshToken,
+                        "https://issuer.example/token",
+                    )
+                },
+                material: BTreeMap::from([("refresh_token".to_owned(), sealed)]),
+                expires_at: None,
+            }));
         answer.outcome.unwrap();
     }
 
@@ -504,7 +514,7 @@ fn left_behind(w: &World, ticket: TicketId) -> CredentialId {
     let credential = &state.credentials[&id];
     let (former, now) = (SessionId(66), SessionId(77));
     w.cluster.assign_all([credential.shard], former);
-    let grant = w.cluster.apply(Command::GrantTicket {
+    let grant = w.cluster.apply(Command::GrantTicket(GrantTicket {
         credential: id.clone(),
         ticket,
         owner: ReplicaId(1),
@@ -515,13 +525,13 @@ fn left_behind(w: &World, ticket: TicketId) -> CredentialId {
         expected_attempt: Attempt(0),
         reason: Reason::First,
         budget_ms: 0,
-    });
+    }));
     grant.outcome.unwrap();
     w.cluster.assign_all([credential.shard], now);
-    w.cluster.apply(Command::ExpireTicket {
+    w.cluster.apply(Command::ExpireTicket(ExpireTicket {
         credential: id.clone(),
         ticket,
-    });
+    }));
     id
 }
 
@@ -615,9 +625,9 @@ async fn an_issuer_is_told_with_the_newest_tokens_and_again_if_it_cannot() {
     let credential = revocable(&w).await;
     w.minter
         .refuse_revocations([failure(FailureClass::Transient)]);
-    let answer = w.cluster.apply(Command::RevokeRefresh {
+    let answer = w.cluster.apply(Command::RevokeRefresh(RevokeRefresh {
         credential: credential.clone(),
-    });
+    }));
     answer.outcome.unwrap();
     assert_eq!(told(&w).await, End::Told);
     let expected = Revoked {
@@ -638,14 +648,14 @@ async fn a_mint_under_way_is_finished_and_what_it_brings_is_revoked() {
     let w = World::new([mints(), slow]);
     let tree = w.tree().await;
     let credential = revocable(&w).await;
-    let rotate = Command::RotateCredential {
+    let rotate = Command::RotateCredential(RotateCredential {
         credential: credential.clone(),
-    };
+    });
     w.cluster.apply(rotate).outcome.unwrap();
     w.until("a ticket", &credential, |c| c.ticket().is_some())
         .await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    let provider = Command::RevokeProvider { id: ProviderId(1) };
+    let provider = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });
     w.cluster.apply(provider).outcome.unwrap();
     assert_eq!(told(&w).await, End::Told);
     let revoked = w.minter.revoked();
@@ -671,7 +681,7 @@ async fn an_answer_of_a_former_life_is_revoked_with_the_rest() {
         material_lifetimes_ms: BTreeMap::new(),
     };
     journal(&w, &id, ticket, Progress::Response(mint)).await;
-    let provider = Command::RevokeProvider { id: ProviderId(1) };
+    let provider = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });
     w.cluster.apply(provider).outcome.unwrap();
     let tree = w.tree().await;
     assert_eq!(told(&w).await, End::Told);

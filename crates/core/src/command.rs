@@ -4,27 +4,19 @@
 //! [`Stamp`](crate::time::Stamp). Each proposal has a [`RequestId`]; a repeated proposal returns the first
 //! outcome.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod payload;
+
+pub use payload::*;
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::admission::{BadJoinToken, JoinTokenId};
-use crate::audit::{Origin, RefusedCalls};
-use crate::client::{ClientConfig, ClientSecret, Identity};
-use crate::credential::{Early, Reason, RefreshConfig};
-use crate::encoding;
+use crate::admission::BadJoinToken;
+use crate::audit::Origin;
 use crate::id::{
-    Attempt, AuthorizationEpoch, ClientId, CredentialId, CredentialKey, Generation, InstallationId,
-    Name, Position, ProfileId, ProviderId, ProviderType, ReplicaId, RequestId, SandboxId,
-    SessionId, ShardEpoch, ShardId, SigningKeyId, TicketId, Workspace,
+    Attempt, AuthorizationEpoch, CredentialKey, Generation, Name, Position, ReplicaId, RequestId,
 };
-use crate::keys::{Resealed, Rewrapped};
-use crate::mint::{Failure, SealedMint};
-use crate::profile::{Profile, Scope};
-use crate::renewal::Renewal;
-use crate::revocation::RevocationId;
-use crate::secret::{DataKeyId, Sealed, WrappedKey};
-use crate::settings::Settings;
 use crate::time::UnixMs;
 
 /// A command with its metadata, as proposed to the log.
@@ -49,360 +41,94 @@ pub struct Batch {
 
 /// A change of the replicated state. The order is part of the stored format; add new variants at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the fields' types say what they are")]
+#[allow(missing_docs, reason = "each payload has the documentation")]
 pub enum Command {
     // Cluster.
-    /// The first command of a cluster.
-    Bootstrap {
-        settings: Settings,
-        data_key: DataKeyId,
-        wrapped: WrappedKey,
-        installation: InstallationId,
-        peer_address: String,
-        api_address: String,
-    },
-    /// Assigns an id to a replica. For the same installation, it returns the same id and updates the
-    /// addresses.
-    RegisterReplica {
-        installation: InstallationId,
-        peer_address: String,
-        api_address: String,
-    },
-    /// Changes settings by their names.
-    ChangeSettings {
-        changes: BTreeMap<String, u64>,
-    },
-    /// Removes a replica. Its id is never reused.
-    RemoveReplica {
-        replica: ReplicaId,
-    },
-    /// Moves shards. Refused if the placement has changed since `based_on`.
-    AssignShards {
-        based_on: u64,
-        moves: Vec<(ShardId, ReplicaId, SessionId)>,
-    },
+    Bootstrap(Bootstrap),
+    RegisterReplica(RegisterReplica),
+    ChangeSettings(ChangeSettings),
+    RemoveReplica(RemoveReplica),
+    AssignShards(AssignShards),
 
     // Providers.
-    CreateProvider {
-        id: ProviderId,
-        workspace: Workspace,
-        name: Name,
-        kind: ProviderType,
-        config: BTreeMap<String, String>,
-        credentials: BTreeMap<CredentialKey, StaticValue>,
-        /// Credentials that are minted; their first mints are due at once.
-        refreshes: BTreeMap<CredentialKey, NewRefresh>,
-    },
-    /// Merges the changes; `None` deletes a key. Refused if `expected_version` is outdated.
-    UpdateProvider {
-        id: ProviderId,
-        expected_version: Option<u64>,
-        config: BTreeMap<String, Option<String>>,
-        credentials: BTreeMap<CredentialKey, Option<StaticValue>>,
-        /// Expiry of static values; `None` means no expiry.
-        expires_at: BTreeMap<CredentialKey, Option<UnixMs>>,
-    },
-    /// Refused while a sandbox, route or client uses the provider.
-    DeleteProvider {
-        id: ProviderId,
-    },
+    CreateProvider(CreateProvider),
+    UpdateProvider(UpdateProvider),
+    DeleteProvider(DeleteProvider),
 
     // Profiles.
-    /// Imports all profiles or none. Refused if the scope already contains one of them.
-    ImportProfiles {
-        scope: Scope,
-        profiles: Vec<Profile>,
-    },
-    /// Replaces a profile. Refused if `expected_version` is outdated.
-    UpdateProfile {
-        scope: Scope,
-        profile: Profile,
-        expected_version: Option<u64>,
-    },
-    /// Refused while a provider uses the profile.
-    DeleteProfile {
-        scope: Scope,
-        id: ProfileId,
-    },
+    ImportProfiles(ImportProfiles),
+    UpdateProfile(UpdateProfile),
+    DeleteProfile(DeleteProfile),
 
     // Refresh.
-    /// Starts a new authorization epoch. A running mint of the old one is void.
-    ConfigureRefresh {
-        credential: CredentialId,
-        config: RefreshConfig,
-        material: BTreeMap<String, Sealed>,
-        /// The end of the value that is served now, if the operator gave one.
-        expires_at: Option<ValueEnd>,
-    },
-    /// Replaces secret material and keeps the rest, such as a refresh token. Makes the next mint due immediately.
-    /// Refused during a mint: its failure could stop the refresh although the new material is correct.
-    ReplaceMaterial {
-        credential: CredentialId,
-        material: BTreeMap<String, Sealed>,
-        /// The expiries of all material.
-        material_ends: BTreeMap<String, UnixMs>,
-    },
-    /// Makes the next mint due immediately.
-    RotateCredential {
-        credential: CredentialId,
-    },
-    /// Deletes the material. The value stays until its expiry.
-    DeleteRefresh {
-        credential: CredentialId,
-    },
+    ConfigureRefresh(ConfigureRefresh),
+    ReplaceMaterial(ReplaceMaterial),
+    RotateCredential(RotateCredential),
+    DeleteRefresh(DeleteRefresh),
 
     // Routes and sandboxes.
-    SetRoute {
-        workspace: Workspace,
-        name: Name,
-        provider: ProviderId,
-        credential: Option<CredentialKey>,
-        model: String,
-        timeout_secs: u64,
-    },
-    DeleteRoute {
-        workspace: Workspace,
-        name: Name,
-    },
-    CreateSandbox {
-        id: SandboxId,
-        workspace: Workspace,
-        name: Name,
-        providers: Vec<ProviderId>,
-        #[serde(default, skip_serializing_if = "encoding::is_default")]
-        identity: Option<Identity>,
-    },
-    DeleteSandbox {
-        id: SandboxId,
-    },
-    AttachProvider {
-        sandbox: SandboxId,
-        provider: ProviderId,
-        expected_version: Option<u64>,
-    },
-    DetachProvider {
-        sandbox: SandboxId,
-        provider: ProviderId,
-        expected_version: Option<u64>,
-    },
+    SetRoute(SetRoute),
+    DeleteRoute(DeleteRoute),
+    CreateSandbox(CreateSandbox),
+    DeleteSandbox(DeleteSandbox),
+    AttachProvider(AttachProvider),
+    DetachProvider(DetachProvider),
 
     // The mint protocol, see docs/guarantees.md.
-    GrantTicket {
-        credential: CredentialId,
-        ticket: TicketId,
-        owner: ReplicaId,
-        session: SessionId,
-        shard_epoch: ShardEpoch,
-        epoch: AuthorizationEpoch,
-        expected_generation: Generation,
-        /// The number of tickets granted before this one, so that a delayed duplicate never matches.
-        expected_attempt: Attempt,
-        reason: Reason,
-        /// How long the owner works under the ticket, by the settings that it knows.
-        budget_ms: u64,
-    },
-    /// Accepted while the ticket is the current one, or the one in doubt.
-    CommitMint {
-        credential: CredentialId,
-        ticket: TicketId,
-        mint: SealedMint,
-    },
-    FailMint {
-        credential: CredentialId,
-        ticket: TicketId,
-        failure: Failure,
-    },
-    /// Proposed only by the Raft leader.
-    ExpireTicket {
-        credential: CredentialId,
-        ticket: TicketId,
-    },
-    /// Proposed when the owner knows that no request was sent.
-    AbandonTicket {
-        credential: CredentialId,
-        ticket: TicketId,
-    },
+    GrantTicket(GrantTicket),
+    CommitMint(CommitMint),
+    FailMint(FailMint),
+    ExpireTicket(ExpireTicket),
+    AbandonTicket(AbandonTicket),
 
     // Sandbox tokens.
-    /// Adds a key that signs all new sandbox tokens. Refused unless `replaces` is the current key.
-    AddSigningKey {
-        id: SigningKeyId,
-        replaces: Option<SigningKeyId>,
-        public: Vec<u8>,
-        private: Sealed,
-        /// Removes the older keys at once, which invalidates all tokens that they signed.
-        #[serde(default, skip_serializing_if = "encoding::is_default")]
-        revoke: bool,
-    },
-    /// Invalidates all tokens of the sandbox.
-    RevokeSandboxTokens {
-        id: SandboxId,
-    },
-    /// A sandbox requests a mint before it is due. The frequency is limited.
-    MintEarly {
-        credential: CredentialId,
-        /// The generation of the sandbox's value.
-        generation: Generation,
-        early: Early,
-    },
+    AddSigningKey(AddSigningKey),
+    RevokeSandboxTokens(RevokeSandboxTokens),
+    MintEarly(MintEarly),
 
     // Joining a cluster that has a CA.
-    /// Sets the cluster CA. Refused if there is one.
-    AddAuthority {
-        certificate: Vec<u8>,
-        key: Sealed,
-    },
-    /// Stores a token that lets one replica join.
-    CreateJoinToken {
-        id: JoinTokenId,
-        lifetime_ms: u64,
-    },
-    /// Uses a join token and assigns a replica id. A repeated request of the same installation with the
-    /// same key returns the same id.
-    AdmitReplica {
-        token: JoinTokenId,
-        installation: InstallationId,
-        /// SHA-256 of the joining replica's public key.
-        key: [u8; 32],
-        peer_address: String,
-        api_address: String,
-    },
+    AddAuthority(AddAuthority),
+    CreateJoinToken(CreateJoinToken),
+    AdmitReplica(AdmitReplica),
 
     // Revocation at the issuer.
-    /// Deletes a provider and revokes its grants at issuers that support it. Refused if none does, and
-    /// in the same cases as a deletion.
-    RevokeProvider {
-        id: ProviderId,
-    },
-    /// Deletes a refresh and revokes its grant. Refused if its issuer does not support it.
-    RevokeRefresh {
-        credential: CredentialId,
-    },
-    /// Makes the next mint due immediately, and revokes the current value some time after the new one
-    /// was committed.
-    RevokeValue {
-        credential: CredentialId,
-        grace_ms: u64,
-    },
-    /// Claims an attempt to revoke at the issuer, and counts it.
-    ClaimRevocation {
-        revocation: RevocationId,
-        owner: ReplicaId,
-        session: SessionId,
-        shard_epoch: ShardEpoch,
-        /// The number of earlier attempts, so that a delayed duplicate never matches.
-        expected_tries: u32,
-    },
-    /// The result of an attempt.
-    SettleRevocation {
-        revocation: RevocationId,
-        tries: u32,
-        failure: Option<Failure>,
-    },
+    RevokeProvider(RevokeProvider),
+    RevokeRefresh(RevokeRefresh),
+    RevokeValue(RevokeValue),
+    ClaimRevocation(ClaimRevocation),
+    SettleRevocation(SettleRevocation),
 
     // Keys.
-    /// Adds the next data key, which seals all new values. It must be wrapped with the same KEK as the
-    /// newest one.
-    AddDataKey {
-        id: DataKeyId,
-        wrapped: WrappedKey,
-    },
-    /// Wraps all data keys with another KEK. Refused if one of them has changed, or a replica was
-    /// registered since.
-    RewrapDataKeys {
-        /// The id of the next replica, to detect new ones.
-        joined: u64,
-        keys: Vec<Rewrapped>,
-    },
-    /// Replaces secrets by the same secrets under a newer data key. Skips those that have changed.
-    Reseal {
-        items: Vec<Resealed>,
-    },
+    AddDataKey(AddDataKey),
+    RewrapDataKeys(RewrapDataKeys),
+    Reseal(Reseal),
 
     // The audit trail.
-    /// Records groups of denied calls.
-    RecordRefusals {
-        calls: Vec<(Origin, RefusedCalls)>,
-    },
-    /// An operator received a secret.
-    RecordAccess {
-        sandbox: SandboxId,
-        access: Access,
-    },
+    RecordRefusals(RecordRefusals),
+    RecordAccess(RecordAccess),
 
     // Upgrades.
-    /// Lets the cluster use the features of a [level](crate::version). Replicas that do not know it
-    /// stop here. Proposed by the leader alone, once every replica knows it.
-    RaiseFeatureLevel {
-        level: u32,
-    },
+    RaiseFeatureLevel(RaiseFeatureLevel),
 
     // OAuth clients.
-    CreateClient {
-        id: ClientId,
-        workspace: Workspace,
-        name: Name,
-        config: ClientConfig,
-    },
-    /// Adds a secret, and ends the one before it after `keep_old_ms`.
-    RotateClientSecret {
-        id: ClientId,
-        secret: ClientSecret,
-        keep_old_ms: u64,
-    },
-    DeleteClient {
-        id: ClientId,
-    },
-    /// An operator read the live token of a credential, or a stored response of its issuer.
-    RecordTokenRead {
-        credential: CredentialId,
-        #[serde(default, skip_serializing_if = "encoding::is_default")]
-        is_response: bool,
-    },
+    CreateClient(CreateClient),
+    RotateClientSecret(RotateClientSecret),
+    DeleteClient(DeleteClient),
+    RecordTokenRead(RecordTokenRead),
 
     // Time.
-    /// Records how far the cluster clock is ahead of real time. Proposed by the leader alone.
-    CorrectClock {
-        ahead_ms: u64,
-    },
+    CorrectClock(CorrectClock),
 
     // Membership.
-    /// An operator chooses the replicas that vote. Without any, the leader chooses them again.
-    ChooseVoters {
-        voters: BTreeSet<ReplicaId>,
-    },
+    ChooseVoters(ChooseVoters),
 
     // Replacing keys.
-    /// Begins the change to another cluster CA. Refused during another change.
-    ReplaceAuthority {
-        certificate: Vec<u8>,
-        key: Sealed,
-    },
-    /// Does the next step of the change, if the newest one was at this position. Proposed by the leader alone, once
-    /// all replicas have applied that step.
-    AdvanceAuthority {
-        position: Position,
-    },
-    /// A sandbox renewed its token.
-    RecordRenewal {
-        sandbox: SandboxId,
-        renewal: Renewal,
-    },
+    ReplaceAuthority(ReplaceAuthority),
+    AdvanceAuthority(AdvanceAuthority),
+    RecordRenewal(RecordRenewal),
 
-    /// A command that only the pretended next version knows.
     #[cfg(feature = "next-version")]
-    SetNext {
-        value: u64,
-    },
-}
-
-/// A secret that an operator received.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Access {
-    /// The live tokens of a sandbox.
-    BundleRead,
-    /// A token by which a sandbox logs in.
-    TokenIssued,
+    SetNext(SetNext),
 }
 
 impl Command {
@@ -410,120 +136,78 @@ impl Command {
     pub fn change_settings(changes: BTreeMap<String, u64>) -> Self {
         #[cfg(feature = "next-version")]
         if let Some(value) = changes.get("next") {
-            return Self::SetNext { value: *value };
+            return Self::SetNext(SetNext { value: *value });
         }
-        Self::ChangeSettings { changes }
+        Self::ChangeSettings(ChangeSettings { changes })
     }
 
     /// The name in audit records, traces and metrics.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Bootstrap { .. } => "bootstrap",
-            Self::RegisterReplica { .. } => "register-replica",
-            Self::ChangeSettings { .. } => "change-settings",
-            Self::RemoveReplica { .. } => "remove-replica",
-            Self::AssignShards { .. } => "assign-shards",
-            Self::CreateProvider { .. } => "create-provider",
-            Self::UpdateProvider { .. } => "update-provider",
-            Self::DeleteProvider { .. } => "delete-provider",
-            Self::ImportProfiles { .. } => "import-profiles",
-            Self::UpdateProfile { .. } => "update-profile",
-            Self::DeleteProfile { .. } => "delete-profile",
-            Self::ConfigureRefresh { .. } => "configure-refresh",
-            Self::ReplaceMaterial { .. } => "replace-material",
-            Self::RotateCredential { .. } => "rotate-credential",
-            Self::DeleteRefresh { .. } => "delete-refresh",
-            Self::SetRoute { .. } => "set-route",
-            Self::DeleteRoute { .. } => "delete-route",
-            Self::CreateSandbox { .. } => "create-sandbox",
-            Self::DeleteSandbox { .. } => "delete-sandbox",
-            Self::AttachProvider { .. } => "attach-provider",
-            Self::DetachProvider { .. } => "detach-provider",
-            Self::GrantTicket { .. } => "grant-ticket",
-            Self::CommitMint { .. } => "commit-mint",
-            Self::FailMint { .. } => "fail-mint",
-            Self::ExpireTicket { .. } => "expire-ticket",
-            Self::AbandonTicket { .. } => "abandon-ticket",
-            Self::AddSigningKey { .. } => "add-signing-key",
-            Self::RevokeSandboxTokens { .. } => "revoke-sandbox-tokens",
-            Self::MintEarly { .. } => "mint-early",
-            Self::AddAuthority { .. } => "add-authority",
-            Self::CreateJoinToken { .. } => "create-join-token",
-            Self::AdmitReplica { .. } => "admit-replica",
-            Self::RevokeProvider { .. } => "revoke-provider",
-            Self::RevokeRefresh { .. } => "revoke-refresh",
-            Self::RevokeValue { .. } => "revoke-value",
-            Self::ClaimRevocation { .. } => "claim-revocation",
-            Self::SettleRevocation { .. } => "settle-revocation",
-            Self::AddDataKey { .. } => "add-data-key",
-            Self::RewrapDataKeys { .. } => "rewrap-data-keys",
-            Self::Reseal { .. } => "reseal",
-            Self::RecordRefusals { .. } => "record-refusals",
-            Self::RecordAccess { .. } => "record-access",
-            Self::RaiseFeatureLevel { .. } => "raise-feature-level",
-            Self::CreateClient { .. } => "create-client",
-            Self::RotateClientSecret { .. } => "rotate-client-secret",
-            Self::DeleteClient { .. } => "delete-client",
-            Self::RecordTokenRead { .. } => "record-token-read",
-            Self::CorrectClock { .. } => "correct-clock",
-            Self::ChooseVoters { .. } => "choose-voters",
-            Self::ReplaceAuthority { .. } => "replace-authority",
-            Self::AdvanceAuthority { .. } => "advance-authority",
-            Self::RecordRenewal { .. } => "record-renewal",
+            Self::Bootstrap(_) => "bootstrap",
+            Self::RegisterReplica(_) => "register-replica",
+            Self::ChangeSettings(_) => "change-settings",
+            Self::RemoveReplica(_) => "remove-replica",
+            Self::AssignShards(_) => "assign-shards",
+            Self::CreateProvider(_) => "create-provider",
+            Self::UpdateProvider(_) => "update-provider",
+            Self::DeleteProvider(_) => "delete-provider",
+            Self::ImportProfiles(_) => "import-profiles",
+            Self::UpdateProfile(_) => "update-profile",
+            Self::DeleteProfile(_) => "delete-profile",
+            Self::ConfigureRefresh(_) => "configure-refresh",
+            Self::ReplaceMaterial(_) => "replace-material",
+            Self::RotateCredential(_) => "rotate-credential",
+            Self::DeleteRefresh(_) => "delete-refresh",
+            Self::SetRoute(_) => "set-route",
+            Self::DeleteRoute(_) => "delete-route",
+            Self::CreateSandbox(_) => "create-sandbox",
+            Self::DeleteSandbox(_) => "delete-sandbox",
+            Self::AttachProvider(_) => "attach-provider",
+            Self::DetachProvider(_) => "detach-provider",
+            Self::GrantTicket(_) => "grant-ticket",
+            Self::CommitMint(_) => "commit-mint",
+            Self::FailMint(_) => "fail-mint",
+            Self::ExpireTicket(_) => "expire-ticket",
+            Self::AbandonTicket(_) => "abandon-ticket",
+            Self::AddSigningKey(_) => "add-signing-key",
+            Self::RevokeSandboxTokens(_) => "revoke-sandbox-tokens",
+            Self::MintEarly(_) => "mint-early",
+            Self::AddAuthority(_) => "add-authority",
+            Self::CreateJoinToken(_) => "create-join-token",
+            Self::AdmitReplica(_) => "admit-replica",
+            Self::RevokeProvider(_) => "revoke-provider",
+            Self::RevokeRefresh(_) => "revoke-refresh",
+            Self::RevokeValue(_) => "revoke-value",
+            Self::ClaimRevocation(_) => "claim-revocation",
+            Self::SettleRevocation(_) => "settle-revocation",
+            Self::AddDataKey(_) => "add-data-key",
+            Self::RewrapDataKeys(_) => "rewrap-data-keys",
+            Self::Reseal(_) => "reseal",
+            Self::RecordRefusals(_) => "record-refusals",
+            Self::RecordAccess(_) => "record-access",
+            Self::RaiseFeatureLevel(_) => "raise-feature-level",
+            Self::CreateClient(_) => "create-client",
+            Self::RotateClientSecret(_) => "rotate-client-secret",
+            Self::DeleteClient(_) => "delete-client",
+            Self::RecordTokenRead(_) => "record-token-read",
+            Self::CorrectClock(_) => "correct-clock",
+            Self::ChooseVoters(_) => "choose-voters",
+            Self::ReplaceAuthority(_) => "replace-authority",
+            Self::AdvanceAuthority(_) => "advance-authority",
+            Self::RecordRenewal(_) => "record-renewal",
             #[cfg(feature = "next-version")]
-            Self::SetNext { .. } => "set-next",
+            Self::SetNext(_) => "set-next",
         }
     }
 
     /// The [feature level](crate::version) that the cluster has to have before this is proposed.
     pub fn feature_level(&self) -> u32 {
         #[cfg(feature = "next-version")]
-        if let Self::SetNext { .. } = self {
+        if let Self::SetNext(_) = self {
             return 2;
         }
         1
-    }
-}
-
-/// A static value of a credential.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StaticValue {
-    /// The value.
-    pub sealed: Sealed,
-    /// The expiry, if there is one.
-    pub expires_at: Option<UnixMs>,
-}
-
-/// The refresh of a credential of a new provider.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct NewRefresh {
-    /// The public part.
-    pub config: RefreshConfig,
-    /// Sealed secret material by name.
-    pub material: BTreeMap<String, Sealed>,
-}
-
-/// The end of a value, as an operator gives it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs, reason = "the names say it")]
-pub enum ValueEnd {
-    Never,
-    At(UnixMs),
-}
-
-impl ValueEnd {
-    /// `None` for a value without an end.
-    pub fn time(self) -> Option<UnixMs> {
-        match self {
-            Self::Never => None,
-            Self::At(end) => Some(end),
-        }
-    }
-}
-
-impl From<Option<UnixMs>> for ValueEnd {
-    fn from(end: Option<UnixMs>) -> Self {
-        end.map_or(Self::Never, Self::At)
     }
 }
 

@@ -4,7 +4,10 @@
 //! enters the log. `apply` then checks everything that depends on the state at that moment.
 
 use crate::audit::Origin;
-use crate::command::{Command, Proposal};
+use crate::command::{
+    AbandonTicket, ClaimRevocation, Command, CommitMint, FailMint, GrantTicket, Proposal,
+    RecordRefusals,
+};
 use crate::credential::Phase;
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::state::State;
@@ -43,71 +46,70 @@ enum Source<'a> {
 
 fn source(command: &Command) -> Source<'_> {
     match command {
-        Command::Bootstrap { .. }
-        | Command::AssignShards { .. }
-        | Command::ExpireTicket { .. }
-        | Command::RewrapDataKeys { .. }
-        | Command::Reseal { .. }
-        | Command::RaiseFeatureLevel { .. }
-        | Command::CorrectClock { .. }
-        | Command::AdvanceAuthority { .. } => Source::Leader,
+        Command::Bootstrap(_)
+        | Command::AssignShards(_)
+        | Command::ExpireTicket(_)
+        | Command::RewrapDataKeys(_)
+        | Command::Reseal(_)
+        | Command::RaiseFeatureLevel(_)
+        | Command::CorrectClock(_)
+        | Command::AdvanceAuthority(_) => Source::Leader,
 
-        Command::GrantTicket { owner, .. } | Command::ClaimRevocation { owner, .. } => {
-            Source::Replica(*owner)
-        }
-        Command::CommitMint {
+        Command::GrantTicket(GrantTicket { owner, .. })
+        | Command::ClaimRevocation(ClaimRevocation { owner, .. }) => Source::Replica(*owner),
+        Command::CommitMint(CommitMint {
             credential, ticket, ..
-        }
-        | Command::FailMint {
+        })
+        | Command::FailMint(FailMint {
             credential, ticket, ..
-        }
-        | Command::AbandonTicket { credential, ticket } => {
+        })
+        | Command::AbandonTicket(AbandonTicket { credential, ticket }) => {
             Source::TicketHolder(credential, *ticket)
         }
 
-        Command::RegisterReplica { .. }
-        | Command::AdmitReplica { .. }
-        | Command::AddAuthority { .. }
-        | Command::AddSigningKey { .. }
-        | Command::MintEarly { .. }
-        | Command::SettleRevocation { .. }
-        | Command::RecordRefusals { .. } => Source::Member,
+        Command::RegisterReplica(_)
+        | Command::AdmitReplica(_)
+        | Command::AddAuthority(_)
+        | Command::AddSigningKey(_)
+        | Command::MintEarly(_)
+        | Command::SettleRevocation(_)
+        | Command::RecordRefusals(_) => Source::Member,
 
         #[cfg(feature = "next-version")]
-        Command::SetNext { .. } => Source::ForCaller,
+        Command::SetNext(_) => Source::ForCaller,
 
-        Command::ChangeSettings { .. }
-        | Command::RemoveReplica { .. }
-        | Command::ChooseVoters { .. }
-        | Command::CreateProvider { .. }
-        | Command::UpdateProvider { .. }
-        | Command::DeleteProvider { .. }
-        | Command::ImportProfiles { .. }
-        | Command::UpdateProfile { .. }
-        | Command::DeleteProfile { .. }
-        | Command::ConfigureRefresh { .. }
-        | Command::ReplaceMaterial { .. }
-        | Command::RotateCredential { .. }
-        | Command::DeleteRefresh { .. }
-        | Command::SetRoute { .. }
-        | Command::DeleteRoute { .. }
-        | Command::CreateSandbox { .. }
-        | Command::DeleteSandbox { .. }
-        | Command::AttachProvider { .. }
-        | Command::DetachProvider { .. }
-        | Command::RevokeSandboxTokens { .. }
-        | Command::CreateJoinToken { .. }
-        | Command::RevokeProvider { .. }
-        | Command::RevokeRefresh { .. }
-        | Command::RevokeValue { .. }
-        | Command::RecordAccess { .. }
-        | Command::CreateClient { .. }
-        | Command::RotateClientSecret { .. }
-        | Command::DeleteClient { .. }
-        | Command::RecordTokenRead { .. }
-        | Command::AddDataKey { .. }
-        | Command::ReplaceAuthority { .. }
-        | Command::RecordRenewal { .. } => Source::ForCaller,
+        Command::ChangeSettings(_)
+        | Command::RemoveReplica(_)
+        | Command::ChooseVoters(_)
+        | Command::CreateProvider(_)
+        | Command::UpdateProvider(_)
+        | Command::DeleteProvider(_)
+        | Command::ImportProfiles(_)
+        | Command::UpdateProfile(_)
+        | Command::DeleteProfile(_)
+        | Command::ConfigureRefresh(_)
+        | Command::ReplaceMaterial(_)
+        | Command::RotateCredential(_)
+        | Command::DeleteRefresh(_)
+        | Command::SetRoute(_)
+        | Command::DeleteRoute(_)
+        | Command::CreateSandbox(_)
+        | Command::DeleteSandbox(_)
+        | Command::AttachProvider(_)
+        | Command::DetachProvider(_)
+        | Command::RevokeSandboxTokens(_)
+        | Command::CreateJoinToken(_)
+        | Command::RevokeProvider(_)
+        | Command::RevokeRefresh(_)
+        | Command::RevokeValue(_)
+        | Command::RecordAccess(_)
+        | Command::CreateClient(_)
+        | Command::RotateClientSecret(_)
+        | Command::DeleteClient(_)
+        | Command::RecordTokenRead(_)
+        | Command::AddDataKey(_)
+        | Command::ReplaceAuthority(_)
+        | Command::RecordRenewal(_) => Source::ForCaller,
     }
 }
 
@@ -144,7 +146,7 @@ pub fn admit(
         Source::Member => None,
     };
     let recorded = match &proposal.command {
-        Command::RecordRefusals { calls } => &calls[..],
+        Command::RecordRefusals(RecordRefusals { calls }) => &calls[..],
         _ => &[],
     };
     let origins = recorded.iter().map(|(origin, _)| origin);

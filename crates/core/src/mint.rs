@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::command::Command;
+use crate::command::{Command, CommitMint};
 use crate::credential::RefreshConfig;
 use crate::id::{CredentialId, CredentialKey, TicketId};
 use crate::secret::{Sealed, Secret};
@@ -122,11 +122,11 @@ pub struct SealedMint {
 impl SealedMint {
     /// The command that commits this result.
     pub fn commit(self, credential: CredentialId, ticket: TicketId) -> Command {
-        Command::CommitMint {
+        Command::CommitMint(CommitMint {
             credential,
             ticket,
             mint: self,
-        }
+        })
     }
 }
 

@@ -7,7 +7,10 @@ mod support;
 use std::time::Duration;
 
 use evermint_core::admission::{BadJoinToken, JOIN_TOKENS_MAX, JoinTokenId};
-use evermint_core::command::{Command, Done, Outcome, Refusal};
+use evermint_core::command::{
+    AddAuthority, AdmitReplica, AdvanceAuthority, Command, CreateJoinToken, Done, Outcome, Refusal,
+    RegisterReplica, RemoveReplica, ReplaceAuthority,
+};
 use evermint_core::id::{InstallationId, Position, ReplicaId};
 use evermint_core::keys;
 use evermint_core::strategy::ReplayPolicy;
@@ -20,35 +23,35 @@ fn world() -> World {
 }
 
 fn add_authority(certificate: u8) -> Command {
-    Command::AddAuthority {
+    Command::AddAuthority(AddAuthority {
         certificate: vec![certificate],
         key: sealed("key"),
-    }
+    })
 }
 
 fn create(token: u8) -> Command {
-    Command::CreateJoinToken {
+    Command::CreateJoinToken(CreateJoinToken {
         id: JoinTokenId([token; 32]),
         lifetime_ms: LIFETIME_MS,
-    }
+    })
 }
 
 fn register(installation: u128) -> Command {
-    Command::RegisterReplica {
+    Command::RegisterReplica(RegisterReplica {
         installation: InstallationId(installation),
         peer_address: "a:1".to_owned(),
         api_address: String::new(),
-    }
+    })
 }
 
 fn admit(token: u8, installation: u128, key: u8) -> Command {
-    Command::AdmitReplica {
+    Command::AdmitReplica(AdmitReplica {
         token: JoinTokenId([token; 32]),
         installation: InstallationId(installation),
         key: [key; 32],
         peer_address: "a:1".to_owned(),
         api_address: String::new(),
-    }
+    })
 }
 
 fn bad(why: BadJoinToken) -> Outcome {
@@ -79,9 +82,11 @@ fn a_cluster_has_one_authority() {
 #[test]
 fn another_authority_is_trusted_before_it_signs_and_until_nothing_of_the_former_is_in_use() {
     let mut w = world();
-    let replace = |certificate| Command::ReplaceAuthority {
-        certificate: vec![certificate],
-        key: sealed("next"),
+    let replace = |certificate| {
+        Command::ReplaceAuthority(ReplaceAuthority {
+            certificate: vec![certificate],
+            key: sealed("next"),
+        })
     };
     assert_eq!(w.propose(replace(2)), Err(Refusal::NoAuthority));
     w.done(add_authority(1));
@@ -109,12 +114,12 @@ fn another_authority_is_trusted_before_it_signs_and_until_nothing_of_the_former_
         (begun, true, &[2, 1]),
         (begun, false, &[2, 1]),
     ] {
-        let advanced = w.propose(Command::AdvanceAuthority { position: at });
+        let advanced = w.propose(Command::AdvanceAuthority(AdvanceAuthority { position: at }));
         assert_eq!(advanced, Ok(Done::Changed(done)));
         assert_eq!(trusted(&w), expected);
     }
     let position = position(&w);
-    w.done(Command::AdvanceAuthority { position });
+    w.done(Command::AdvanceAuthority(AdvanceAuthority { position }));
     assert_eq!(trusted(&w), [2]);
     w.done(create(3));
     w.done(replace(4));
@@ -131,9 +136,9 @@ fn without_a_token_only_a_known_replica_is_heard() {
     w.done(add_authority(1));
     assert_eq!(w.propose(register(2)), got(2));
     assert_eq!(w.propose(register(3)), Err(Refusal::JoinTokenNeeded));
-    w.done(Command::RemoveReplica {
+    w.done(Command::RemoveReplica(RemoveReplica {
         replica: ReplicaId(2),
-    });
+    }));
     assert_eq!(w.propose(register(2)), Err(Refusal::JoinTokenNeeded));
 }
 
@@ -191,9 +196,9 @@ fn a_token_ends_for_everyone() {
 fn a_removed_replica_does_not_come_back_by_its_token() {
     let mut w = closed();
     assert_eq!(w.propose(admit(1, 5, 5)), got(2));
-    w.done(Command::RemoveReplica {
+    w.done(Command::RemoveReplica(RemoveReplica {
         replica: ReplicaId(2),
-    });
+    }));
     assert_eq!(w.propose(admit(1, 5, 5)), bad(BadJoinToken::Used));
     // A new token allows the replica to join again.
     w.done(create(2));

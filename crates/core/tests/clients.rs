@@ -5,7 +5,9 @@
 mod support;
 
 use evermint_core::client::{Binding, Client, ClientSecret, Login};
-use evermint_core::command::{Command, Done, Kind, Refusal};
+use evermint_core::command::{
+    Command, CreateClient, DeleteClient, DeleteProvider, Done, Kind, Refusal, RotateClientSecret,
+};
 use evermint_core::id::*;
 use evermint_core::strategy::ReplayPolicy;
 use support::*;
@@ -21,11 +23,11 @@ fn client(w: &World) -> &Client {
 }
 
 fn rotate(secret: &str, keep_old_ms: u64) -> Command {
-    Command::RotateClientSecret {
+    Command::RotateClientSecret(RotateClientSecret {
         id: ClientId(1),
         secret: ClientSecret::new(secret.as_bytes()),
         keep_old_ms,
-    }
+    })
 }
 
 #[test]
@@ -55,14 +57,15 @@ fn a_rotated_secret_is_valid_for_the_given_time_and_two_are_kept() {
 fn a_client_is_bound_to_credentials_that_exist_in_its_workspace() {
     let mut w = world();
     let create = |key: Option<&str>, provider: u128, workspace: &str| {
-        let Command::CreateClient { config, .. } = create_client(2, "other", "s") else {
+        let Command::CreateClient(CreateClient { config, .. }) = create_client(2, "other", "s")
+        else {
             unreachable!()
         };
         let binding = Binding {
             provider: ProviderId(provider),
             key: key.map(support::key),
         };
-        Command::CreateClient {
+        Command::CreateClient(CreateClient {
             id: ClientId(2),
             workspace: Workspace::new(workspace).unwrap(),
             name: Name::new("other").unwrap(),
@@ -70,7 +73,7 @@ fn a_client_is_bound_to_credentials_that_exist_in_its_workspace() {
                 credentials: vec![binding],
                 ..config
             },
-        }
+        })
     };
     for (command, refusal) in [
         (
@@ -96,16 +99,16 @@ fn a_client_is_bound_to_credentials_that_exist_in_its_workspace() {
 #[test]
 fn a_provider_is_not_deleted_while_a_client_reads_it() {
     let mut w = world();
-    let delete = Command::DeleteProvider { id: ProviderId(1) };
+    let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
     let in_use = Refusal::InUse {
         kind: Kind::Provider,
         by: "client ci".to_owned(),
     };
     assert_eq!(w.propose(delete.clone()), Err(in_use));
     let id = ClientId(1);
-    w.done(Command::DeleteClient { id });
+    w.done(Command::DeleteClient(DeleteClient { id }));
     assert_eq!(
-        w.propose(Command::DeleteClient { id }),
+        w.propose(Command::DeleteClient(DeleteClient { id })),
         Ok(Done::Changed(false))
     );
     w.done(delete);

@@ -7,7 +7,9 @@ mod support;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Done, StaticValue};
+use evermint_core::command::{
+    Command, CorrectClock, DeleteRefresh, Done, StaticValue, UpdateProvider,
+};
 use evermint_core::id::*;
 use evermint_core::state::State;
 use evermint_core::strategy::ReplayPolicy;
@@ -29,7 +31,7 @@ fn expiry(state: &State, credential: &CredentialId) -> UnixMs {
 }
 
 fn set_given(w: &mut World, date: UnixMs) {
-    w.done(Command::UpdateProvider {
+    w.done(Command::UpdateProvider(UpdateProvider {
         id: ProviderId(1),
         expected_version: None,
         config: BTreeMap::new(),
@@ -41,7 +43,7 @@ fn set_given(w: &mut World, date: UnixMs) {
             }),
         )]),
         expires_at: BTreeMap::new(),
-    });
+    }));
 }
 
 #[test]
@@ -57,7 +59,7 @@ fn a_correction_moves_dates_of_operators_and_no_lifetimes() {
     w.now = w.now + HOUR * 2;
     let ahead_ms = millis(HOUR * 2);
     let touched = w.state.credentials[&given()].touched;
-    w.done(Command::CorrectClock { ahead_ms });
+    w.done(Command::CorrectClock(CorrectClock { ahead_ms }));
     assert_eq!(expiry(&w.state, &given()), date + HOUR * 2);
     assert!(w.state.credentials[&given()].touched > touched);
     assert_eq!(expiry(&w.state, &token()), minted);
@@ -69,13 +71,13 @@ fn a_correction_moves_dates_of_operators_and_no_lifetimes() {
     set_given(&mut w, date);
     assert_eq!(expiry(&w.state, &given()), date + HOUR * 2);
 
-    let again = w.propose(Command::CorrectClock { ahead_ms });
+    let again = w.propose(Command::CorrectClock(CorrectClock { ahead_ms }));
     assert_eq!(again, Ok(Done::Changed(false)));
     // The value outlives its refresh, and keeps its lifetime.
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
-    w.done(Command::CorrectClock { ahead_ms: 0 });
+    }));
+    w.done(Command::CorrectClock(CorrectClock { ahead_ms: 0 }));
     assert_eq!(expiry(&w.state, &given()), date);
     assert_eq!(expiry(&w.state, &token()), minted);
 }

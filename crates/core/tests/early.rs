@@ -4,7 +4,7 @@
 
 mod support;
 
-use evermint_core::command::{Command, Done};
+use evermint_core::command::{Command, DeleteRefresh, Done, MintEarly, RotateCredential};
 use evermint_core::credential::{Early, NotEarly, Reason};
 use evermint_core::id::Generation;
 use evermint_core::mint::FailureClass;
@@ -16,11 +16,11 @@ const MINUTE: u64 = 60_000;
 const HOUR: u64 = 60 * MINUTE;
 
 fn early(generation: u64, early: Early) -> Command {
-    Command::MintEarly {
+    Command::MintEarly(MintEarly {
         credential: token(),
         generation: Generation(generation),
         early,
-    }
+    })
 }
 
 /// A world whose credential has a value of generation 1, which expires one hour after [`START`].
@@ -111,9 +111,9 @@ fn who_may_not_is_told_why() {
     assert_eq!(now(&w, 2, Early::Rejected), Err(NotEarly::Superseded));
     w.wait(HOUR / 2);
     assert_eq!(now(&w, 1, Early::ShortLived), Ok(()));
-    w.done(Command::RotateCredential {
+    w.done(Command::RotateCredential(RotateCredential {
         credential: token(),
-    });
+    }));
     assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::UnderWay));
     w.done(w.claim(2));
     assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::UnderWay));
@@ -124,8 +124,8 @@ fn who_may_not_is_told_why() {
     w.done(w.claim(3));
     w.done(w.fail(3, FailureClass::GrantRefused));
     assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::Stopped));
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
+    }));
     assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::Static));
 }

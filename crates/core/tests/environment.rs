@@ -7,7 +7,10 @@ mod support;
 use std::collections::BTreeMap;
 
 use evermint_core::bundle;
-use evermint_core::command::{Command, StaticValue};
+use evermint_core::command::{
+    AssignShards, AttachProvider, Command, CreateProvider, CreateSandbox, DeleteRefresh,
+    DetachProvider, RotateCredential, StaticValue, UpdateProvider,
+};
 use evermint_core::environment::{Environment, environment};
 use evermint_core::id::*;
 use evermint_core::profile::catalog::Catalog;
@@ -26,7 +29,7 @@ fn provider(id: u128, kind: &str, config: &[(&str, &str)], keys: &[&str]) -> Com
         sealed: sealed("v"),
         expires_at: None,
     };
-    Command::CreateProvider {
+    Command::CreateProvider(CreateProvider {
         id: ProviderId(id),
         workspace: Workspace::default_workspace(),
         name: name(&format!("p{id}")),
@@ -37,43 +40,43 @@ fn provider(id: u128, kind: &str, config: &[(&str, &str)], keys: &[&str]) -> Com
             .collect(),
         credentials: keys.iter().map(|k| (key(k), value())).collect(),
         refreshes: Default::default(),
-    }
+    })
 }
 
 fn sandbox(id: SandboxId, providers: &[u128]) -> Command {
-    Command::CreateSandbox {
+    Command::CreateSandbox(CreateSandbox {
         id,
         workspace: Workspace::default_workspace(),
         name: name(&format!("s{}", id.0)),
         providers: providers.iter().map(|p| ProviderId(*p)).collect(),
         identity: None,
-    }
+    })
 }
 
 fn attach(provider: u128) -> Command {
-    Command::AttachProvider {
+    Command::AttachProvider(AttachProvider {
         sandbox: SANDBOX,
         provider: ProviderId(provider),
         expected_version: None,
-    }
+    })
 }
 
 fn detach(provider: u128) -> Command {
-    Command::DetachProvider {
+    Command::DetachProvider(DetachProvider {
         sandbox: SANDBOX,
         provider: ProviderId(provider),
         expected_version: None,
-    }
+    })
 }
 
 fn set_config(provider: u128, name: &str, value: &str) -> Command {
-    Command::UpdateProvider {
+    Command::UpdateProvider(UpdateProvider {
         id: ProviderId(provider),
         expected_version: None,
         config: BTreeMap::from([(name.to_owned(), Some(value.to_owned()))]),
         credentials: BTreeMap::new(),
         expires_at: BTreeMap::new(),
-    }
+    })
 }
 
 /// The profile `cloud`, with a region that is visible in sandboxes, and an endpoint in that region.
@@ -127,7 +130,7 @@ fn world() -> World {
     let moves = (0..w.state.settings().shards)
         .map(|s| (ShardId(s), REPLICA, SESSION))
         .collect();
-    w.done(Command::AssignShards { based_on: 0, moves });
+    w.done(Command::AssignShards(AssignShards { based_on: 0, moves }));
     let base = [("base_url", "https://Api.Crm.example/v2/")];
     w.done(provider(1, "crm", &base, &["FIXED"]));
     w.done(provider(2, "cloud", &[("region", "eu-1")], &["KEY"]));
@@ -192,9 +195,9 @@ fn a_handle_stays_while_values_are_minted_and_changes_with_everything_else() {
     let mut w = world();
     let first = handle(&w).unwrap();
     for ticket in 1..4 {
-        w.done(Command::RotateCredential {
+        w.done(Command::RotateCredential(RotateCredential {
             credential: token(),
-        });
+        }));
         w.done(w.claim(ticket));
         w.done(w.commit(ticket, "t"));
         assert_eq!(handle(&w).as_ref(), Some(&first));
@@ -219,9 +222,9 @@ fn a_handle_stays_while_values_are_minted_and_changes_with_everything_else() {
     w.done(sandbox(SandboxId(2), &[1]));
     let other = variables(&of(&w, SandboxId(2)));
     another("another sandbox", other[1].2.clone());
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
+    }));
     let shown = variables(&of(&w, SANDBOX));
     assert!(shown.iter().any(|v| v.0 == "TOKEN" && v.2.is_none()));
 }

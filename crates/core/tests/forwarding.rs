@@ -4,7 +4,7 @@
 mod support;
 
 use evermint_core::audit::{Origin, RefusedCalls};
-use evermint_core::command::{Command, Proposal};
+use evermint_core::command::{AssignShards, Command, Proposal, RecordRefusals};
 use evermint_core::forwarding::{NotAdmitted, admit};
 use evermint_core::id::{ReplicaId, RequestId, ShardId};
 use evermint_core::mint::FailureClass;
@@ -34,16 +34,18 @@ fn caller(replica: ReplicaId) -> Origin {
 fn a_replica_proposes_for_itself_and_for_its_own_callers() {
     let mut w = World::new(ReplayPolicy::Strict);
     w.done(w.claim(1));
-    let refusals = |replica| Command::RecordRefusals {
-        calls: vec![(
-            caller(replica),
-            RefusedCalls {
-                method: String::new(),
-                reason: String::new(),
-                count: 1,
-                since: UnixMs(0),
-            },
-        )],
+    let refusals = |replica| {
+        Command::RecordRefusals(RecordRefusals {
+            calls: vec![(
+                caller(replica),
+                RefusedCalls {
+                    method: String::new(),
+                    reason: String::new(),
+                    count: 1,
+                    since: UnixMs(0),
+                },
+            )],
+        })
     };
     for command in [
         w.claim(2),
@@ -85,10 +87,10 @@ fn what_the_leader_observes_is_taken_from_nobody_else() {
     for command in [
         bootstrap(),
         w.expire(1),
-        Command::AssignShards {
+        Command::AssignShards(AssignShards {
             based_on: 1,
             moves: vec![(ShardId(0), OTHER, SESSION)],
-        },
+        }),
     ] {
         let name = command.name();
         let refused = admit(&w.state, OTHER, proposal(None, command));

@@ -8,7 +8,10 @@ use std::collections::BTreeMap;
 
 use evermint_core::admission::JoinTicket;
 use evermint_core::apply::apply;
-use evermint_core::command::{Batch, Command, Proposal};
+use evermint_core::command::{
+    AddSigningKey, Batch, Command, CreateSandbox, DeleteProvider, ImportProfiles, Proposal,
+    RegisterReplica, ReplaceMaterial, RotateCredential,
+};
 use evermint_core::encoding::{decode, encode};
 use evermint_core::id::{
     InstallationId, Name, ProviderId, RequestId, SandboxId, SigningKeyId, Workspace,
@@ -29,17 +32,17 @@ fn world() -> World {
     world.wait(2_000_000);
     world.done(world.claim(2));
     world.done(world.fail(2, FailureClass::Throttled));
-    world.done(Command::CreateSandbox {
+    world.done(Command::CreateSandbox(CreateSandbox {
         id: SandboxId(1),
         workspace: Workspace::default_workspace(),
         name: Name::new("box").unwrap(),
         providers: vec![ProviderId(1)],
         identity: None,
-    });
-    world.done(Command::ImportProfiles {
+    }));
+    world.done(Command::ImportProfiles(ImportProfiles {
         scope: Scope::Platform,
         profiles: vec![profile("custom")],
-    });
+    }));
     world.wait(60_000);
     world.done(world.claim(3));
     world
@@ -82,27 +85,27 @@ fn fuzz_a_command_is_unreadable_refused_or_done() {
         world.abandon(3),
         world.claim(4),
         support::create_provider(2, "q"),
-        Command::RotateCredential {
+        Command::RotateCredential(RotateCredential {
             credential: token(),
-        },
-        Command::ReplaceMaterial {
+        }),
+        Command::ReplaceMaterial(ReplaceMaterial {
             credential: token(),
             material: BTreeMap::from([("client_secret".to_owned(), sealed("s"))]),
             material_ends: BTreeMap::new(),
-        },
-        Command::DeleteProvider { id: ProviderId(1) },
-        Command::AddSigningKey {
+        }),
+        Command::DeleteProvider(DeleteProvider { id: ProviderId(1) }),
+        Command::AddSigningKey(AddSigningKey {
             id: SigningKeyId(1),
             replaces: None,
             public: vec![0; 32],
             private: sealed("k"),
             revoke: false,
-        },
-        Command::RegisterReplica {
+        }),
+        Command::RegisterReplica(RegisterReplica {
             installation: InstallationId(2),
             peer_address: "127.0.0.1:3".to_owned(),
             api_address: String::new(),
-        },
+        }),
     ];
     let batches = commands.into_iter().map(|command| {
         let proposal = Proposal {

@@ -8,7 +8,11 @@ mod support;
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::admission::JoinTokenId;
-use evermint_core::command::{Command, Done, Outcome, Refusal};
+use evermint_core::command::{
+    AddAuthority, AddDataKey, AddSigningKey, Command, ConfigureRefresh, CreateJoinToken,
+    CreateSandbox, DeleteRoute, Done, ImportProfiles, Outcome, Refusal, Reseal, RevokeValue,
+    RewrapDataKeys, SetRoute,
+};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::*;
 use evermint_core::keys::{self, DATA_KEYS_MAX, Place, RESEAL_MAX, Resealed, Rewrapped};
@@ -27,10 +31,10 @@ fn wrapped(kek: &str, nonce: u8) -> WrappedKey {
 }
 
 fn add(id: u32, kek: &str) -> Command {
-    Command::AddDataKey {
+    Command::AddDataKey(AddDataKey {
         id: DataKeyId(id),
         wrapped: wrapped(kek, u8::try_from(id % 200).unwrap()),
-    }
+    })
 }
 
 fn rewrap(joined: u64, keys: &[(u32, u8)]) -> Command {
@@ -39,10 +43,10 @@ fn rewrap(joined: u64, keys: &[(u32, u8)]) -> Command {
         from: [*from; 12],
         to: wrapped("next", 100 + from),
     });
-    Command::RewrapDataKeys {
+    Command::RewrapDataKeys(RewrapDataKeys {
         joined,
         keys: keys.collect(),
-    }
+    })
 }
 
 fn under(key: u32, nonce: u8) -> Sealed {
@@ -61,7 +65,7 @@ fn material() -> Place {
 }
 
 fn reseal(place: Place, from: (u32, u8), to: Sealed) -> Command {
-    Command::Reseal {
+    Command::Reseal(Reseal {
         items: vec![Resealed {
             place,
             from: SealId {
@@ -70,7 +74,7 @@ fn reseal(place: Place, from: (u32, u8), to: Sealed) -> Command {
             },
             to,
         }],
-    }
+    })
 }
 
 fn check(world: &mut World, what: &str, command: Command, expected: Outcome) {
@@ -216,7 +220,7 @@ fn a_secret_is_sealed_anew_only_where_nothing_has_changed_since() {
 fn a_batch_is_bounded() {
     let mut world = World::new(ReplayPolicy::Strict);
     world.done(add(2, "k"));
-    let Command::Reseal { items } = reseal(material(), (1, 0), under(2, 1)) else {
+    let Command::Reseal(Reseal { items }) = reseal(material(), (1, 0), under(2, 1)) else {
         unreachable!()
     };
     let items = vec![items[0].clone(); RESEAL_MAX + 1];
@@ -227,7 +231,7 @@ fn a_batch_is_bounded() {
     check(
         &mut world,
         "too many",
-        Command::Reseal { items },
+        Command::Reseal(Reseal { items }),
         Err(too_many),
     );
 }
@@ -263,7 +267,7 @@ fn full() -> World {
     let mut w = World::new(ReplayPolicy::Strict);
     let own = Workspace::default_workspace();
     let name = |text: &str| Name::new(text).unwrap();
-    w.done(Command::ConfigureRefresh {
+    w.done(Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: RefreshConfig {
             revoke_url: "https://issuer.example/revoke".to_owned(),
@@ -271,59 +275,59 @@ fn full() -> World {
         },
         material: BTreeMap::from([("client_secret".to_owned(), sealed(SECRET))]),
         expires_at: None,
-    });
+    }));
     for ticket in [1, 2] {
         let claim = w.claim(ticket);
         w.done(claim);
         let commit = w.commit(ticket, SECRET);
         w.done(commit);
         if ticket == 1 {
-            w.done(Command::RevokeValue {
+            w.done(Command::RevokeValue(RevokeValue {
                 credential: token(),
                 grace_ms: 1_000,
-            });
+            }));
         }
     }
     for route in ["r", "deleted"] {
-        w.done(Command::SetRoute {
+        w.done(Command::SetRoute(SetRoute {
             workspace: own.clone(),
             name: name(route),
             provider: ProviderId(1),
             credential: None,
             model: "m".to_owned(),
             timeout_secs: 1,
-        });
+        }));
     }
-    w.done(Command::DeleteRoute {
+    w.done(Command::DeleteRoute(DeleteRoute {
         workspace: own.clone(),
         name: name("deleted"),
-    });
-    w.done(Command::CreateSandbox {
+    }));
+    w.done(Command::CreateSandbox(CreateSandbox {
         id: SandboxId(1),
         workspace: own.clone(),
         name: name("s"),
         providers: vec![ProviderId(1)],
         identity: None,
-    });
-    w.done(Command::AddSigningKey {
+    }));
+    w.done(Command::AddSigningKey(AddSigningKey {
         id: SigningKeyId(1),
         replaces: None,
         public: vec![1; 32],
         private: sealed(SECRET),
         revoke: false,
-    });
-    w.done(Command::ImportProfiles {
+    }));
+    w.done(Command::ImportProfiles(ImportProfiles {
         scope: Scope::Platform,
         profiles: vec![profile("mine")],
-    });
-    w.done(Command::AddAuthority {
+    }));
+    w.done(Command::AddAuthority(AddAuthority {
         certificate: vec![1],
         key: sealed(SECRET),
-    });
-    w.done(Command::CreateJoinToken {
+    }));
+    w.done(Command::CreateJoinToken(CreateJoinToken {
         id: JoinTokenId([1; 32]),
         lifetime_ms: 60_000,
-    });
+    }));
     w.done(create_client(1, "c", SECRET));
     w
 }
@@ -352,7 +356,7 @@ fn every_secret_of_the_state_is_found_and_sealed_anew() {
     let items: Vec<_> = items.collect();
     let count = u32::try_from(items.len()).unwrap();
     assert_eq!(
-        w.propose(Command::Reseal { items }),
+        w.propose(Command::Reseal(Reseal { items })),
         Ok(Done::Resealed(count))
     );
     assert_eq!(stored(&w), 0, "the retired data key's secrets are gone");

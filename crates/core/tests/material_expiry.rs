@@ -7,7 +7,7 @@ mod support;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, CommitMint, ConfigureRefresh};
 use evermint_core::material_expiry::{self, warning};
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::UnixMs;
@@ -21,7 +21,7 @@ fn mint(w: &mut World, ticket: u128, refresh_lifetime: Option<u64>, rotates: boo
     let claim = w.claim(ticket);
     w.done(claim);
     let mut commit = w.commit(ticket, "value");
-    if let Command::CommitMint { mint, .. } = &mut commit {
+    if let Command::CommitMint(CommitMint { mint, .. }) = &mut commit {
         let lifetime = refresh_lifetime.map(|ms| ("refresh_token".to_owned(), ms));
         mint.material_lifetimes_ms = lifetime.into_iter().collect();
         if !rotates {
@@ -121,12 +121,12 @@ fn of_two_secrets_the_later_end_counts() {
             .map(|(n, d)| ((*n).to_owned(), end(*d)))
             .collect();
         let material = ["client_secret", "client_secret_next"];
-        w.done(Command::ConfigureRefresh {
+        w.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
             config,
             material: material.map(|n| (n.to_owned(), sealed(n))).into(),
             expires_at: None,
-        });
+        }));
         assert_eq!(said(&w).as_deref(), announced, "{ends:?}");
     }
     assert_eq!(warning(&BTreeMap::new(), START), None);

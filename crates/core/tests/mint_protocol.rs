@@ -7,7 +7,10 @@ mod support;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::command::{
+    AssignShards, ChangeSettings, Command, DeleteRefresh, Done, FailMint, GrantTicket, Refusal,
+    RotateCredential,
+};
 use evermint_core::credential::{Phase, Reason, Verdict};
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
@@ -23,12 +26,14 @@ fn strict() -> World {
 fn no_ticket_is_shorter_than_its_owner_believes() {
     let mut w = strict();
     let budget = w.state.settings().mint_budget().as_millis() as u64;
-    let set = |name: &str, value| Command::ChangeSettings {
-        changes: BTreeMap::from([(name.to_owned(), value)]),
+    let set = |name: &str, value| {
+        Command::ChangeSettings(ChangeSettings {
+            changes: BTreeMap::from([(name.to_owned(), value)]),
+        })
     };
     let ask = |w: &mut World, budget| {
         let mut claim = w.claim(1);
-        if let Command::GrantTicket { budget_ms, .. } = &mut claim {
+        if let Command::GrantTicket(GrantTicket { budget_ms, .. }) = &mut claim {
             *budget_ms = budget;
         }
         w.propose(claim)
@@ -80,7 +85,7 @@ fn a_ticket_is_refused_to_anyone_who_is_behind() {
         (
             "another replica",
             |c| {
-                if let Command::GrantTicket { owner, .. } = c {
+                if let Command::GrantTicket(GrantTicket { owner, .. }) = c {
                     *owner = ReplicaId(2);
                 }
             },
@@ -89,7 +94,7 @@ fn a_ticket_is_refused_to_anyone_who_is_behind() {
         (
             "an earlier session",
             |c| {
-                if let Command::GrantTicket { session, .. } = c {
+                if let Command::GrantTicket(GrantTicket { session, .. }) = c {
                     *session = SessionId(1);
                 }
             },
@@ -98,7 +103,7 @@ fn a_ticket_is_refused_to_anyone_who_is_behind() {
         (
             "a former ownership",
             |c| {
-                if let Command::GrantTicket { shard_epoch, .. } = c {
+                if let Command::GrantTicket(GrantTicket { shard_epoch, .. }) = c {
                     *shard_epoch = ShardEpoch(0);
                 }
             },
@@ -107,7 +112,7 @@ fn a_ticket_is_refused_to_anyone_who_is_behind() {
         (
             "a former configuration",
             |c| {
-                if let Command::GrantTicket { epoch, .. } = c {
+                if let Command::GrantTicket(GrantTicket { epoch, .. }) = c {
                     *epoch = AuthorizationEpoch(0);
                 }
             },
@@ -116,10 +121,10 @@ fn a_ticket_is_refused_to_anyone_who_is_behind() {
         (
             "a former generation",
             |c| {
-                if let Command::GrantTicket {
+                if let Command::GrantTicket(GrantTicket {
                     expected_generation,
                     ..
-                } = c
+                }) = c
                 {
                     *expected_generation = Generation(0);
                 }
@@ -132,9 +137,9 @@ fn a_ticket_is_refused_to_anyone_who_is_behind() {
         (
             "a former attempt",
             |c| {
-                if let Command::GrantTicket {
+                if let Command::GrantTicket(GrantTicket {
                     expected_attempt, ..
-                } = c
+                }) = c
                 {
                     *expected_attempt = Attempt(0);
                 }
@@ -178,10 +183,10 @@ fn a_new_owner_waits_for_the_ticket_of_the_old_one() {
     let mut w = strict();
     w.done(w.claim(1));
     let (version, shard) = (w.state.meta.placement_version, w.token().shard);
-    w.done(Command::AssignShards {
+    w.done(Command::AssignShards(AssignShards {
         based_on: version,
         moves: vec![(shard, REPLICA, SessionId(78))],
-    });
+    }));
     assert_eq!(w.propose(w.claim(2)), Err(Refusal::TicketOutstanding));
     // The result of the previous owner still counts.
     assert_eq!(
@@ -458,11 +463,11 @@ fn retry_after_is_honoured() {
     w.done(w.claim(1));
     let mut throttled = failure(FailureClass::Throttled);
     throttled.retry_after_ms = Some(90_000);
-    w.done(Command::FailMint {
+    w.done(Command::FailMint(FailMint {
         credential: token(),
         ticket: TicketId(1),
         failure: throttled,
-    });
+    }));
     assert!(w.token().due().unwrap().0 >= UnixMs(w.now.0 + 90_000));
 }
 
@@ -485,9 +490,9 @@ fn a_reconfiguration_voids_what_is_in_flight_and_waits_for_its_end() {
 fn a_deleted_refresh_leaves_its_ticket_to_end_by_itself() {
     let mut w = strict();
     w.done(w.claim(1));
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
+    }));
     assert_eq!(w.token().due(), None);
     w.configure(Strategy::OAuth2RefreshToken, ReplayPolicy::Strict);
     assert_eq!(w.propose(w.claim(2)), Err(Refusal::TicketOutstanding));
@@ -499,9 +504,9 @@ fn a_deleted_refresh_leaves_its_ticket_to_end_by_itself() {
 fn a_wish_to_rotate_that_comes_during_a_mint_stands_after_it() {
     let mut w = strict();
     w.done(w.claim(1));
-    w.done(Command::RotateCredential {
+    w.done(Command::RotateCredential(RotateCredential {
         credential: token(),
-    });
+    }));
     w.done(w.commit(1, "t1"));
     assert_eq!(w.token().due(), Some((w.now, Reason::Rotate)));
     w.done(w.claim(2));

@@ -8,7 +8,13 @@ use std::collections::BTreeMap;
 
 use evermint_core::audit::{AuditEvent, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail};
 use evermint_core::bundle;
-use evermint_core::command::{Command, Done, Kind, Proposal, Refusal, StaticValue};
+use evermint_core::command::{
+    AddSigningKey, AssignShards, AttachProvider, Bootstrap, ChangeSettings, ChooseVoters, Command,
+    ConfigureRefresh, CreateSandbox, DeleteProvider, DeleteRefresh, DeleteRoute, DeleteSandbox,
+    DetachProvider, Done, Kind, Proposal, RecordRefusals, RecordRenewal, Refusal, RegisterReplica,
+    RemoveReplica, ReplaceMaterial, RevokeSandboxTokens, RotateCredential, SetRoute, StaticValue,
+    UpdateProvider,
+};
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
 use evermint_core::renewal::Renewal;
@@ -31,7 +37,7 @@ fn static_value(text: &str) -> StaticValue {
 }
 
 fn update(id: u128, credentials: &[(&str, Option<&str>)]) -> Command {
-    Command::UpdateProvider {
+    Command::UpdateProvider(UpdateProvider {
         id: ProviderId(id),
         expected_version: None,
         config: BTreeMap::new(),
@@ -40,28 +46,28 @@ fn update(id: u128, credentials: &[(&str, Option<&str>)]) -> Command {
             .map(|(k, v)| (key(k), v.map(static_value)))
             .collect(),
         expires_at: BTreeMap::new(),
-    }
+    })
 }
 
 fn create_sandbox(id: u128, providers: &[u128]) -> Command {
-    Command::CreateSandbox {
+    Command::CreateSandbox(CreateSandbox {
         id: SandboxId(id),
         workspace: Workspace::default_workspace(),
         name: name(&format!("s{id}")),
         providers: providers.iter().map(|p| ProviderId(*p)).collect(),
         identity: None,
-    }
+    })
 }
 
 fn set_route(provider: u128) -> Command {
-    Command::SetRoute {
+    Command::SetRoute(SetRoute {
         workspace: Workspace::default_workspace(),
         name: name("inference.local"),
         provider: ProviderId(provider),
         credential: None,
         model: "m".to_owned(),
         timeout_secs: 0,
-    }
+    })
 }
 
 fn world() -> World {
@@ -101,27 +107,27 @@ fn a_proposal_that_arrives_twice_is_applied_once() {
 fn a_replica_keeps_its_id_and_a_wiped_one_gets_another() {
     let mut w = world();
     let mut register = |installation| {
-        w.propose(Command::RegisterReplica {
+        w.propose(Command::RegisterReplica(RegisterReplica {
             installation: InstallationId(installation),
             peer_address: "a:1".to_owned(),
             api_address: "http://a:2".to_owned(),
-        })
+        }))
     };
     assert_eq!(register(1), Ok(Done::Replica(ReplicaId(1))));
     assert_eq!(register(2), Ok(Done::Replica(ReplicaId(2))));
     assert_eq!(register(2), Ok(Done::Replica(ReplicaId(2))));
     assert_eq!(
-        w.propose(Command::RemoveReplica {
+        w.propose(Command::RemoveReplica(RemoveReplica {
             replica: ReplicaId(2)
-        }),
+        })),
         Ok(Done::Changed(true))
     );
     let mut register = |installation| {
-        w.propose(Command::RegisterReplica {
+        w.propose(Command::RegisterReplica(RegisterReplica {
             installation: InstallationId(installation),
             peer_address: "a:1".to_owned(),
             api_address: "http://a:2".to_owned(),
-        })
+        }))
     };
     assert_eq!(register(3), Ok(Done::Replica(ReplicaId(3))));
 }
@@ -131,15 +137,15 @@ fn a_placement_is_changed_by_one_at_a_time() {
     let mut w = world();
     let moves = vec![(ShardId(0), REPLICA, SESSION)];
     assert_eq!(
-        w.propose(Command::AssignShards { based_on: 0, moves }),
+        w.propose(Command::AssignShards(AssignShards { based_on: 0, moves })),
         Err(Refusal::PlacementChanged(1))
     );
     for (shard, replica, kind) in [(9_999, 1, Kind::Shard), (0, 9, Kind::Replica)] {
         assert_eq!(
-            w.propose(Command::AssignShards {
+            w.propose(Command::AssignShards(AssignShards {
                 based_on: 1,
                 moves: vec![(ShardId(shard), ReplicaId(replica), SESSION)],
-            }),
+            })),
             Err(Refusal::NotFound(kind))
         );
     }
@@ -149,9 +155,9 @@ fn a_placement_is_changed_by_one_at_a_time() {
 fn versions_guard_against_concurrent_writers() {
     let mut w = world();
     let mut stale = update(1, &[("A", Some("a"))]);
-    if let Command::UpdateProvider {
+    if let Command::UpdateProvider(UpdateProvider {
         expected_version, ..
-    } = &mut stale
+    }) = &mut stale
     {
         *expected_version = Some(7);
     }
@@ -190,13 +196,13 @@ fn the_end_of_a_static_value_can_be_set_alone() {
     let mut w = world();
     w.done(update(1, &[("A", Some("a"))]));
     let end = UnixMs(w.now.0 + 10);
-    w.done(Command::UpdateProvider {
+    w.done(Command::UpdateProvider(UpdateProvider {
         id: ProviderId(1),
         expected_version: None,
         config: BTreeMap::new(),
         credentials: BTreeMap::new(),
         expires_at: BTreeMap::from([(key("A"), Some(end))]),
-    });
+    }));
     let id = CredentialId {
         provider: ProviderId(1),
         key: key("A"),
@@ -211,21 +217,27 @@ fn a_provider_in_use_is_not_deleted() {
     w.done(create_sandbox(1, &[1]));
     w.done(set_route(1));
     assert_eq!(
-        w.propose(Command::DeleteProvider { id: ProviderId(1) }),
+        w.propose(Command::DeleteProvider(DeleteProvider {
+            id: ProviderId(1)
+        })),
         Err(Refusal::InUse {
             kind: Kind::Provider,
             by: "sandbox s1, route inference.local".to_owned()
         })
     );
-    w.done(Command::DeleteSandbox { id: SandboxId(1) });
-    w.done(Command::DeleteRoute {
+    w.done(Command::DeleteSandbox(DeleteSandbox { id: SandboxId(1) }));
+    w.done(Command::DeleteRoute(DeleteRoute {
         workspace: Workspace::default_workspace(),
         name: name("inference.local"),
-    });
-    w.done(Command::DeleteProvider { id: ProviderId(1) });
+    }));
+    w.done(Command::DeleteProvider(DeleteProvider {
+        id: ProviderId(1),
+    }));
     assert!(w.state.credentials.is_empty());
     assert_eq!(
-        w.propose(Command::DeleteProvider { id: ProviderId(1) }),
+        w.propose(Command::DeleteProvider(DeleteProvider {
+            id: ProviderId(1)
+        })),
         Ok(Done::Changed(false))
     );
 }
@@ -249,11 +261,11 @@ fn a_sandbox_gets_each_key_from_one_provider() {
     w.done(create_provider(3, "r"));
     w.done(update(3, &[("TOKEN", Some("x"))]));
     assert_eq!(
-        w.propose(Command::AttachProvider {
+        w.propose(Command::AttachProvider(AttachProvider {
             sandbox: SandboxId(1),
             provider: ProviderId(3),
             expected_version: None
-        }),
+        })),
         collision("p")
     );
 }
@@ -267,20 +279,20 @@ fn a_bundle_grows_newer_with_every_change_that_a_sandbox_sees() {
             .map(|i| i.generation)
             .unwrap()
     };
-    let attach = Command::AttachProvider {
+    let attach = Command::AttachProvider(AttachProvider {
         sandbox: SandboxId(1),
         provider: ProviderId(1),
         expected_version: None,
-    };
-    let detach = Command::DetachProvider {
+    });
+    let detach = Command::DetachProvider(DetachProvider {
         sandbox: SandboxId(1),
         provider: ProviderId(1),
         expected_version: None,
-    };
-    let delete_route = Command::DeleteRoute {
+    });
+    let delete_route = Command::DeleteRoute(DeleteRoute {
         workspace: Workspace::default_workspace(),
         name: name("inference.local"),
-    };
+    });
     let steps: Vec<(Command, bool)> = vec![
         (attach, true),
         (w.claim(1), false),
@@ -304,23 +316,23 @@ fn a_bundle_grows_newer_with_every_change_that_a_sandbox_sees() {
 fn what_destroys_secrets_is_remembered_so_that_the_log_follows() {
     let mut w = world();
     w.done(create_provider(2, "q"));
-    let rotate = Command::RotateCredential {
+    let rotate = Command::RotateCredential(RotateCredential {
         credential: token(),
-    };
-    let configure = Command::ConfigureRefresh {
+    });
+    let configure = Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: config(Strategy::OAuth2RefreshToken, ReplayPolicy::Strict),
         material: BTreeMap::new(),
         expires_at: None,
-    };
-    let replace = Command::ReplaceMaterial {
+    });
+    let replace = Command::ReplaceMaterial(ReplaceMaterial {
         credential: token(),
         material: BTreeMap::from([("client_secret".to_owned(), sealed("next"))]),
         material_ends: BTreeMap::new(),
-    };
-    let delete_refresh = Command::DeleteRefresh {
+    });
+    let delete_refresh = Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    };
+    });
     let steps: Vec<(Command, bool)> = vec![
         (rotate, false),
         (configure, true),
@@ -330,8 +342,14 @@ fn what_destroys_secrets_is_remembered_so_that_the_log_follows() {
         (update(2, &[("A", Some("a"))]), false),
         (update(2, &[("A", Some("b"))]), true),
         (update(2, &[("A", None)]), true),
-        (Command::DeleteProvider { id: ProviderId(2) }, true),
-        (Command::DeleteProvider { id: ProviderId(2) }, false),
+        (
+            Command::DeleteProvider(DeleteProvider { id: ProviderId(2) }),
+            true,
+        ),
+        (
+            Command::DeleteProvider(DeleteProvider { id: ProviderId(2) }),
+            false,
+        ),
     ];
     for (command, destroys) in steps {
         let text = format!("{command:?}");
@@ -348,12 +366,12 @@ fn a_refused_command_does_not_have_the_log_cut() {
     let mut colliding = config(Strategy::OAuth2RefreshToken, ReplayPolicy::Strict);
     colliding.outputs = BTreeMap::from([("extra".to_owned(), token().key)]);
     let before = w.state.meta.destroyed;
-    let refused = w.propose(Command::ConfigureRefresh {
+    let refused = w.propose(Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: colliding,
         material: BTreeMap::new(),
         expires_at: None,
-    });
+    }));
     assert!(refused.is_err(), "{refused:?}");
     assert_eq!(w.state.meta.destroyed, before);
 }
@@ -361,12 +379,14 @@ fn a_refused_command_does_not_have_the_log_cut() {
 #[test]
 fn one_key_signs_and_replaced_ones_are_kept_while_their_tokens_are_valid() {
     let mut w = world();
-    let add = |id, replaces: Option<u128>| Command::AddSigningKey {
-        id: SigningKeyId(id),
-        replaces: replaces.map(SigningKeyId),
-        public: vec![1; 32],
-        private: sealed("key"),
-        revoke: false,
+    let add = |id, replaces: Option<u128>| {
+        Command::AddSigningKey(AddSigningKey {
+            id: SigningKeyId(id),
+            replaces: replaces.map(SigningKeyId),
+            public: vec![1; 32],
+            private: sealed("key"),
+            revoke: false,
+        })
     };
     let newest = |w: &World| signing::newest(&w.state).map(|key| key.id.0);
     for (command, outcome, signs) in [
@@ -392,23 +412,23 @@ fn one_key_signs_and_replaced_ones_are_kept_while_their_tokens_are_valid() {
     w.done(add(6, Some(4)));
     assert_eq!(kept(&w), [4, 6], "only the tokens of key 4 can be valid");
     // A rotation because of a stolen key keeps none.
-    let Command::AddSigningKey {
+    let Command::AddSigningKey(AddSigningKey {
         id,
         replaces,
         public,
         private,
         ..
-    } = add(7, Some(6))
+    }) = add(7, Some(6))
     else {
         unreachable!()
     };
-    w.done(Command::AddSigningKey {
+    w.done(Command::AddSigningKey(AddSigningKey {
         id,
         replaces,
         public,
         private,
         revoke: true,
-    });
+    }));
     assert_eq!(kept(&w), [7]);
     let mut last = 7;
     let full = loop {
@@ -426,14 +446,14 @@ fn renewals_of_a_sandbox_token_are_recorded_and_a_second_holder_once() {
     let mut w = world();
     w.done(create_sandbox(1, &[]));
     let mut renew = |old, new| {
-        w.propose(Command::RecordRenewal {
+        w.propose(Command::RecordRenewal(RecordRenewal {
             sandbox: SandboxId(1),
             renewal: Renewal {
                 issued: START,
                 old: SandboxTokenId(old),
                 new: SandboxTokenId(new),
             },
-        })
+        }))
     };
     // Somebody copied token 1.
     for (old, new, is_noticed) in [(1, 2, false), (1, 12, false), (2, 3, true), (12, 13, false)] {
@@ -460,9 +480,11 @@ fn revoked_tokens_belong_to_an_older_epoch() {
     w.done(create_sandbox(1, &[]));
     let epoch = |w: &World| w.state.sandboxes[&SandboxId(1)].token_epoch;
     let before = epoch(&w);
-    w.done(Command::RevokeSandboxTokens { id: SandboxId(1) });
+    w.done(Command::RevokeSandboxTokens(RevokeSandboxTokens {
+        id: SandboxId(1),
+    }));
     assert_eq!(epoch(&w), before + 1);
-    let unknown = Command::RevokeSandboxTokens { id: SandboxId(2) };
+    let unknown = Command::RevokeSandboxTokens(RevokeSandboxTokens { id: SandboxId(2) });
     assert_eq!(w.propose(unknown), Err(Refusal::NotFound(Kind::Sandbox)));
 }
 
@@ -485,25 +507,25 @@ fn the_audit_trail_is_bounded_by_number_and_age_and_goes_on_from_what_was_droppe
         audit_max_age_ms: 3_600_000,
         ..Settings::default()
     };
-    let Command::Bootstrap {
+    let Command::Bootstrap(Bootstrap {
         data_key,
         wrapped,
         installation,
         peer_address,
         api_address,
         ..
-    } = bootstrap()
+    }) = bootstrap()
     else {
         unreachable!()
     };
-    world.done(Command::Bootstrap {
+    world.done(Command::Bootstrap(Bootstrap {
         settings,
         data_key,
         wrapped,
         installation,
         peer_address,
         api_address,
-    });
+    }));
     // `World` checks the chain after every step.
     for n in 1..=300 {
         world.done(create_provider(n, &format!("p{n}")));
@@ -526,11 +548,11 @@ fn the_audit_trail_is_bounded_by_number_and_age_and_goes_on_from_what_was_droppe
 #[test]
 fn mints_that_fail_again_and_again_push_out_no_security_event() {
     let mut w = World::new(ReplayPolicy::Safe);
-    w.done(Command::ChangeSettings {
+    w.done(Command::ChangeSettings(ChangeSettings {
         changes: BTreeMap::from(
             ["audit_retention", "audit_routine_retention"].map(|s| (s.to_owned(), 100)),
         ),
-    });
+    }));
     w.done(create_provider(7, "by-an-operator"));
     let before = w.state.clone();
     let events = |state: &State| state.audit_numbers(Trail::Security).clone();
@@ -583,7 +605,7 @@ fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
     };
     let before = world.state.meta.audit_head.number;
     let calls = vec![call("a"), call(&"x".repeat(TEXT_MAX + 1)), call("b")];
-    world.done(Command::RecordRefusals { calls });
+    world.done(Command::RecordRefusals(RecordRefusals { calls }));
     let records: Vec<_> = world.state.audit.range(before + 1..).collect();
     let who: Vec<_> = records
         .iter()
@@ -591,27 +613,29 @@ fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
         .collect();
     assert_eq!(who, ["a", "b"]);
     let calls = vec![call("a"); REFUSED_MAX + 1];
-    let refused = world.propose(Command::RecordRefusals { calls });
+    let refused = world.propose(Command::RecordRefusals(RecordRefusals { calls }));
     assert!(matches!(refused, Err(Refusal::TooMany { .. })));
 }
 
 #[test]
 fn only_members_can_be_chosen_as_voters_until_they_are_removed() {
     let mut w = World::new(ReplayPolicy::Strict);
-    let choose = |ids: &[u64]| Command::ChooseVoters {
-        voters: ids.iter().copied().map(ReplicaId).collect(),
+    let choose = |ids: &[u64]| {
+        Command::ChooseVoters(ChooseVoters {
+            voters: ids.iter().copied().map(ReplicaId).collect(),
+        })
     };
     assert!(w.propose(choose(&[1, 2])).is_err());
-    w.done(Command::RegisterReplica {
+    w.done(Command::RegisterReplica(RegisterReplica {
         installation: InstallationId(2),
         peer_address: "b:1".to_owned(),
         api_address: "http://b:2".to_owned(),
-    });
+    }));
     w.done(choose(&[1, 2]));
     assert_eq!(w.state.meta.voters.len(), 2);
-    w.done(Command::RemoveReplica {
+    w.done(Command::RemoveReplica(RemoveReplica {
         replica: ReplicaId(2),
-    });
+    }));
     assert_eq!(w.state.meta.voters, [ReplicaId(1)].into());
     w.done(choose(&[]));
     assert!(w.state.meta.voters.is_empty());

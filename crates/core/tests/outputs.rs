@@ -6,7 +6,10 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use evermint_core::command::{Command, NewRefresh, Refusal, StaticValue};
+use evermint_core::command::{
+    Command, ConfigureRefresh, CreateProvider, CreateSandbox, DeleteRefresh, NewRefresh, Refusal,
+    StaticValue, UpdateProvider,
+};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::*;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
@@ -16,12 +19,12 @@ use support::*;
 fn pair() -> Command {
     let mut config = config(Strategy::OAuth2ClientCredentials, ReplayPolicy::Strict);
     config.outputs = BTreeMap::from([("secret".to_owned(), key("SECRET"))]);
-    Command::ConfigureRefresh {
+    Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config,
         material: BTreeMap::new(),
         expires_at: None,
-    }
+    })
 }
 
 fn set(provider: u128, name: &str, value: Option<&str>) -> Command {
@@ -29,13 +32,13 @@ fn set(provider: u128, name: &str, value: Option<&str>) -> Command {
         sealed: sealed(value),
         expires_at: None,
     });
-    Command::UpdateProvider {
+    Command::UpdateProvider(UpdateProvider {
         id: ProviderId(provider),
         expected_version: None,
         config: BTreeMap::new(),
         credentials: BTreeMap::from([(key(name), value)]),
         expires_at: BTreeMap::new(),
-    }
+    })
 }
 
 #[test]
@@ -67,9 +70,9 @@ fn the_outputs_of_a_mint_come_and_go_together() {
     };
     assert_eq!(names(&w), ["SECRET", "TOKEN"]);
     // After the refresh is deleted, both values and names stay until the values expire.
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
+    }));
     assert_eq!(names(&w), ["SECRET", "TOKEN"]);
     assert_eq!(
         w.propose(set(1, "SECRET", Some("x"))),
@@ -101,13 +104,13 @@ fn an_output_of_a_refresh_cannot_be_set_or_deleted_by_itself() {
             Err(Refusal::RefreshManaged(key("SECRET")))
         );
     }
-    let end = Command::UpdateProvider {
+    let end = Command::UpdateProvider(UpdateProvider {
         id: ProviderId(1),
         expected_version: None,
         config: BTreeMap::new(),
         credentials: BTreeMap::new(),
         expires_at: BTreeMap::from([(key("SECRET"), None)]),
-    };
+    });
     assert_eq!(w.propose(end), Err(Refusal::RefreshManaged(key("SECRET"))));
 }
 
@@ -125,13 +128,13 @@ fn an_output_takes_no_name_that_is_given_already() {
     );
     w.done(set(1, "SECRET", None));
     w.done(pair());
-    let Command::ConfigureRefresh {
+    let Command::ConfigureRefresh(ConfigureRefresh {
         config, material, ..
-    } = pair()
+    }) = pair()
     else {
         unreachable!()
     };
-    let on_the_output = Command::ConfigureRefresh {
+    let on_the_output = Command::ConfigureRefresh(ConfigureRefresh {
         credential: CredentialId {
             provider: ProviderId(1),
             key: key("SECRET"),
@@ -142,7 +145,7 @@ fn an_output_takes_no_name_that_is_given_already() {
         },
         material: material.clone(),
         expires_at: None,
-    };
+    });
     assert_eq!(
         w.propose(on_the_output),
         Err(Refusal::OutputOf {
@@ -151,7 +154,7 @@ fn an_output_takes_no_name_that_is_given_already() {
         })
     );
     let twice = BTreeMap::from([("secret".to_owned(), key("TOKEN"))]);
-    let twice = Command::ConfigureRefresh {
+    let twice = Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: RefreshConfig {
             outputs: twice,
@@ -159,7 +162,7 @@ fn an_output_takes_no_name_that_is_given_already() {
         },
         material,
         expires_at: None,
-    };
+    });
     assert_eq!(
         w.propose(twice),
         Err(Refusal::OutputOf {
@@ -171,12 +174,14 @@ fn an_output_takes_no_name_that_is_given_already() {
     // Another provider of the same sandbox has the name, in either order.
     w.done(create_provider(2, "q"));
     w.done(set(2, "SECRET", Some("x")));
-    let sandbox = |id: u128, providers: &[u128]| Command::CreateSandbox {
-        id: SandboxId(id),
-        workspace: Workspace::default_workspace(),
-        name: Name::new(format!("s{id}")).unwrap(),
-        providers: providers.iter().map(|p| ProviderId(*p)).collect(),
-        identity: None,
+    let sandbox = |id: u128, providers: &[u128]| {
+        Command::CreateSandbox(CreateSandbox {
+            id: SandboxId(id),
+            workspace: Workspace::default_workspace(),
+            name: Name::new(format!("s{id}")).unwrap(),
+            providers: providers.iter().map(|p| ProviderId(*p)).collect(),
+            identity: None,
+        })
     };
     let taken = |by: &str| {
         Err(Refusal::KeyCollision {
@@ -185,9 +190,9 @@ fn an_output_takes_no_name_that_is_given_already() {
         })
     };
     assert_eq!(w.propose(sandbox(1, &[1, 2])), taken("p"));
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
+    }));
     w.done(sandbox(1, &[1, 2]));
     assert_eq!(w.propose(pair()), taken("q"));
 }
@@ -196,16 +201,16 @@ fn an_output_takes_no_name_that_is_given_already() {
 fn a_provider_is_created_with_its_refresh_or_not_at_all() {
     let mut w = World::new(ReplayPolicy::Strict);
     let create = |w: &mut World, output: &str| {
-        let Command::ConfigureRefresh { mut config, .. } = pair() else {
+        let Command::ConfigureRefresh(ConfigureRefresh { mut config, .. }) = pair() else {
             unreachable!()
         };
         config.outputs = BTreeMap::from([("secret".to_owned(), key(output))]);
         let mut command = create_provider(2, "q");
-        if let Command::CreateProvider {
+        if let Command::CreateProvider(CreateProvider {
             credentials,
             refreshes,
             ..
-        } = &mut command
+        }) = &mut command
         {
             let value = StaticValue {
                 sealed: sealed("s"),

@@ -5,7 +5,10 @@
 mod support;
 
 use evermint_core::bundle;
-use evermint_core::command::{Command, Done, Kind, Refusal};
+use evermint_core::command::{
+    Command, CreateSandbox, DeleteProfile, DeleteProvider, Done, ImportProfiles, Kind, Refusal,
+    UpdateProfile,
+};
 use evermint_core::id::*;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::{Profile, Scope, limit};
@@ -17,28 +20,28 @@ fn own() -> Scope {
 }
 
 fn import(scope: Scope, ids: &[&str]) -> Command {
-    Command::ImportProfiles {
+    Command::ImportProfiles(ImportProfiles {
         scope,
         profiles: ids.iter().map(|id| profile(id)).collect(),
-    }
+    })
 }
 
 fn delete(scope: Scope, id: &str) -> Command {
-    Command::DeleteProfile {
+    Command::DeleteProfile(DeleteProfile {
         scope,
         id: ProfileId::new(id).unwrap(),
-    }
+    })
 }
 
 fn update(scope: Scope, id: &str, expected_version: Option<u64>) -> Command {
-    Command::UpdateProfile {
+    Command::UpdateProfile(UpdateProfile {
         scope,
         profile: Profile {
             description: "new".to_owned(),
             ..profile(id)
         },
         expected_version,
-    }
+    })
 }
 
 #[test]
@@ -103,7 +106,9 @@ fn a_profile_in_use_is_not_deleted_under_its_providers() {
     assert_eq!(w.propose(delete(own(), "generic")), in_use);
     w.done(delete(Scope::Platform, "generic"));
     assert_eq!(w.propose(delete(own(), "generic")), in_use);
-    w.done(Command::DeleteProvider { id: ProviderId(1) });
+    w.done(Command::DeleteProvider(DeleteProvider {
+        id: ProviderId(1),
+    }));
     w.done(delete(own(), "generic"));
     assert_eq!(
         w.propose(delete(own(), "generic")),
@@ -114,13 +119,13 @@ fn a_profile_in_use_is_not_deleted_under_its_providers() {
 #[test]
 fn bundles_grow_newer_with_the_profile_that_counts() {
     let mut w = World::new(ReplayPolicy::Strict);
-    w.done(Command::CreateSandbox {
+    w.done(Command::CreateSandbox(CreateSandbox {
         id: SandboxId(1),
         workspace: Workspace::default_workspace(),
         name: Name::new("s1").unwrap(),
         providers: vec![ProviderId(1)],
         identity: None,
-    });
+    }));
     let generation = |w: &World| bundle::inputs(&w.state, SandboxId(1)).unwrap().generation;
     let mut check = |command: Command, grows: bool| {
         let before = generation(&w);
@@ -146,10 +151,10 @@ fn an_alias_is_replaced_by_the_id_that_counts() {
         ..profile(id)
     };
     let catalog = Catalog::new([named("built-in", "short"), named("long", "built")]);
-    w.done(Command::ImportProfiles {
+    w.done(Command::ImportProfiles(ImportProfiles {
         scope: own(),
         profiles: vec![named("mine", "my"), named("my-short", "short")],
-    });
+    }));
     let default = Workspace::default_workspace();
     let other = Workspace::new("other").unwrap();
     for (workspace, written, meant) in [

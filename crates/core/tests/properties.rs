@@ -7,7 +7,13 @@ mod support;
 use std::collections::BTreeMap;
 
 use evermint_core::apply::apply;
-use evermint_core::command::{Command, Proposal, StaticValue};
+use evermint_core::command::{
+    AddDataKey, AssignShards, AttachProvider, ClaimRevocation, Command, ConfigureRefresh,
+    CreateSandbox, DeleteProfile, DeleteProvider, DeleteRefresh, DeleteRoute, DetachProvider,
+    GrantTicket, ImportProfiles, MintEarly, Proposal, ReplaceMaterial, Reseal, RevokeProvider,
+    RevokeRefresh, RevokeValue, RotateCredential, SetRoute, SettleRevocation, StaticValue,
+    UpdateProfile, UpdateProvider,
+};
 use evermint_core::credential::Early;
 use evermint_core::id::*;
 use evermint_core::invariant;
@@ -98,33 +104,33 @@ fn command(world: &World, step: &Step) -> Option<Command> {
         false => Scope::Workspace(Workspace::default_workspace()),
     };
     Some(match step {
-        Step::ImportProfile(p) => Command::ImportProfiles {
+        Step::ImportProfile(p) => Command::ImportProfiles(ImportProfiles {
             scope: scope(*p),
             profiles: vec![profile("generic")],
-        },
-        Step::UpdateProfile(p) => Command::UpdateProfile {
+        }),
+        Step::UpdateProfile(p) => Command::UpdateProfile(UpdateProfile {
             scope: scope(*p),
             profile: Profile {
                 description: world.state.meta.position.to_string(),
                 ..profile("generic")
             },
             expected_version: None,
-        },
-        Step::DeleteProfile(p) => Command::DeleteProfile {
+        }),
+        Step::DeleteProfile(p) => Command::DeleteProfile(DeleteProfile {
             scope: scope(*p),
             id: profile("generic").id,
-        },
+        }),
         Step::Claim { ticket, off } => {
             if !known {
                 return None;
             }
             let mut claim = world.claim(u128::from(*ticket));
-            if let Command::GrantTicket {
+            if let Command::GrantTicket(GrantTicket {
                 expected_attempt,
                 expected_generation,
                 epoch,
                 ..
-            } = &mut claim
+            }) = &mut claim
             {
                 match off {
                     0 => expected_attempt.0 += 1,
@@ -166,12 +172,12 @@ fn command(world: &World, step: &Step) -> Option<Command> {
                 let output = ["SECRET", "TOKEN"][usize::from(*n == 5)];
                 config.outputs = BTreeMap::from([("secret".to_owned(), key(output))]);
             }
-            Command::ConfigureRefresh {
+            Command::ConfigureRefresh(ConfigureRefresh {
                 credential: token(),
                 config,
                 material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt"))]),
                 expires_at: None,
-            }
+            })
         }
         Step::Static(n) => {
             let name = key(["TOKEN", "SECRET"][usize::from(n % 2)]);
@@ -179,15 +185,15 @@ fn command(world: &World, step: &Step) -> Option<Command> {
                 sealed: sealed("static"),
                 expires_at: None,
             };
-            Command::UpdateProvider {
+            Command::UpdateProvider(UpdateProvider {
                 id: ProviderId(u128::from(1 + n % 4 / 2)),
                 expected_version: None,
                 config: BTreeMap::new(),
                 credentials: BTreeMap::from([(name, (*n < 4).then_some(value))]),
                 expires_at: BTreeMap::new(),
-            }
+            })
         }
-        Step::Early(behind) => Command::MintEarly {
+        Step::Early(behind) => Command::MintEarly(MintEarly {
             credential: token(),
             generation: Generation(
                 world
@@ -202,91 +208,91 @@ fn command(world: &World, step: &Step) -> Option<Command> {
             } else {
                 Early::Rejected
             },
-        },
-        Step::Revoke(0) => Command::RevokeRefresh {
+        }),
+        Step::Revoke(0) => Command::RevokeRefresh(RevokeRefresh {
             credential: token(),
-        },
-        Step::Revoke(1) => Command::RevokeValue {
+        }),
+        Step::Revoke(1) => Command::RevokeValue(RevokeValue {
             credential: token(),
             grace_ms: 1_000,
-        },
-        Step::Revoke(_) => Command::RevokeProvider { id: ProviderId(1) },
+        }),
+        Step::Revoke(_) => Command::RevokeProvider(RevokeProvider { id: ProviderId(1) }),
         Step::ClaimRevocation(n) => {
             let (id, revocation) = world.state.revocations.iter().nth(usize::from(*n))?;
             let assignment = world.state.shards.get(&revocation.shard)?;
-            Command::ClaimRevocation {
+            Command::ClaimRevocation(ClaimRevocation {
                 revocation: id.clone(),
                 owner: assignment.replica,
                 session: assignment.session,
                 shard_epoch: assignment.epoch,
                 expected_tries: revocation.work().map_or(0, |w| w.tries),
-            }
+            })
         }
         Step::SettleRevocation(n, class) => {
             let (id, revocation) = world.state.revocations.iter().nth(usize::from(*n))?;
             let classes = [FailureClass::Transient, FailureClass::ConfigRefused];
-            Command::SettleRevocation {
+            Command::SettleRevocation(SettleRevocation {
                 revocation: id.clone(),
                 tries: revocation.work().map_or(0, |w| w.tries),
                 failure: classes
                     .get(usize::from(*class))
                     .map(|class| failure(*class)),
-            }
+            })
         }
-        Step::Rotate => Command::RotateCredential {
+        Step::Rotate => Command::RotateCredential(RotateCredential {
             credential: token(),
-        },
-        Step::Replace => Command::ReplaceMaterial {
+        }),
+        Step::Replace => Command::ReplaceMaterial(ReplaceMaterial {
             credential: token(),
             material: BTreeMap::from([("client_secret".to_owned(), sealed("next"))]),
             material_ends: BTreeMap::new(),
-        },
-        Step::DeleteRefresh => Command::DeleteRefresh {
+        }),
+        Step::DeleteRefresh => Command::DeleteRefresh(DeleteRefresh {
             credential: token(),
-        },
-        Step::Assign(n) => Command::AssignShards {
+        }),
+        Step::Assign(n) => Command::AssignShards(AssignShards {
             based_on: world.state.meta.placement_version,
             moves: (0..world.state.settings().shards)
                 .map(|s| (ShardId(s), REPLICA, SessionId(u128::from(*n))))
                 .collect(),
-        },
+        }),
         Step::Provider(n) => create_provider(u128::from(*n), &format!("p{n}")),
-        Step::DeleteProvider(n) => Command::DeleteProvider {
+        Step::DeleteProvider(n) => Command::DeleteProvider(DeleteProvider {
             id: ProviderId(u128::from(*n)),
-        },
-        Step::Sandbox(n) => Command::CreateSandbox {
+        }),
+        Step::Sandbox(n) => Command::CreateSandbox(CreateSandbox {
             id: SandboxId(u128::from(*n)),
             workspace,
             name: Name::new(format!("s{n}")).unwrap(),
             providers: vec![ProviderId(1)],
             identity: None,
-        },
-        Step::Attach(s, p) => Command::AttachProvider {
+        }),
+        Step::Attach(s, p) => Command::AttachProvider(AttachProvider {
             sandbox: SandboxId(u128::from(*s)),
             provider: ProviderId(u128::from(*p)),
             expected_version: None,
-        },
-        Step::Detach(s, p) => Command::DetachProvider {
+        }),
+        Step::Detach(s, p) => Command::DetachProvider(DetachProvider {
             sandbox: SandboxId(u128::from(*s)),
             provider: ProviderId(u128::from(*p)),
             expected_version: None,
-        },
-        Step::Route(p) => Command::SetRoute {
+        }),
+        Step::Route(p) => Command::SetRoute(SetRoute {
             workspace,
             name: route,
             provider: ProviderId(u128::from(*p)),
             credential: None,
             model: "m".to_owned(),
             timeout_secs: 1,
-        },
-        Step::DeleteRoute => Command::DeleteRoute {
+        }),
+        Step::DeleteRoute => Command::DeleteRoute(DeleteRoute {
             workspace,
             name: route,
-        },
-        Step::DataKey => Command::AddDataKey {
+        }),
+        Step::DataKey => Command::AddDataKey(AddDataKey {
             id: DataKeyId(keys::newest(&world.state)?.0.0 + 1),
             wrapped: bootstrap_key(),
-        },
+        }),
         // All secrets under an older key, and sometimes others.
         Step::Reseal { off } => {
             let newest = keys::newest(&world.state)?.0;
@@ -299,9 +305,9 @@ fn command(world: &World, step: &Step) -> Option<Command> {
                 };
                 Resealed { place, from, to }
             });
-            Command::Reseal {
+            Command::Reseal(Reseal {
                 items: items.collect(),
-            }
+            })
         }
         Step::Repeat => return None,
     })

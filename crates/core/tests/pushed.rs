@@ -6,7 +6,9 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use evermint_core::command::{Command, Refusal, StaticValue};
+use evermint_core::command::{
+    Command, DeleteRefresh, Refusal, RotateCredential, StaticValue, UpdateProvider,
+};
 use evermint_core::credential::Verdict;
 use evermint_core::id::*;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
@@ -27,13 +29,13 @@ fn push(value: Option<&str>, expires_at: Option<UnixMs>) -> Command {
         sealed: sealed(value),
         expires_at,
     });
-    Command::UpdateProvider {
+    Command::UpdateProvider(UpdateProvider {
         id: ProviderId(1),
         expected_version: None,
         config: BTreeMap::new(),
         credentials: BTreeMap::from([(key("TOKEN"), value)]),
         expires_at: BTreeMap::new(),
-    }
+    })
 }
 
 #[test]
@@ -59,9 +61,9 @@ fn nothing_is_ever_minted() {
     let mut w = pushed();
     assert_eq!(w.token().due(), None);
     assert_eq!(w.propose(w.claim(1)), Err(Refusal::Pushed));
-    let rotate = Command::RotateCredential {
+    let rotate = Command::RotateCredential(RotateCredential {
         credential: token(),
-    };
+    });
     assert_eq!(w.propose(rotate), Err(Refusal::Pushed));
     // A ticket of an earlier configuration ends without a value.
     let mut w = World::new(ReplayPolicy::Strict);
@@ -78,8 +80,8 @@ fn a_key_under_a_refresh_is_not_deleted_by_itself() {
     let mut w = pushed();
     let refused = Err(Refusal::RefreshManaged(key("TOKEN")));
     assert_eq!(w.propose(push(None, None)), refused);
-    w.done(Command::DeleteRefresh {
+    w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
-    });
+    }));
     w.done(push(None, None));
 }

@@ -6,7 +6,9 @@ mod support;
 
 use evermint_core::admission::JoinTokenId;
 use evermint_core::apply::{Restart, Restarted, restart};
-use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::command::{
+    AddAuthority, AssignShards, Command, CreateJoinToken, Done, Refusal, RotateCredential,
+};
 use evermint_core::credential::Verdict;
 use evermint_core::id::*;
 use evermint_core::invariant;
@@ -41,7 +43,7 @@ fn begin_again(w: &mut World, survivor: Option<ReplicaId>) -> Restarted {
         .map(|shard| (ShardId(shard), restarted.replica, SESSION))
         .collect();
     let based_on = w.state.meta.placement_version;
-    w.done(Command::AssignShards { based_on, moves });
+    w.done(Command::AssignShards(AssignShards { based_on, moves }));
     restarted
 }
 
@@ -56,9 +58,9 @@ fn an_old_single_use_token_is_not_spent_before_an_operator_says_so() {
         // The mint of the lost cluster cannot be committed any more.
         assert_eq!(w.propose(w.commit(2, "t2")), Err(Refusal::TicketNotCurrent));
 
-        w.done(Command::RotateCredential {
+        w.done(Command::RotateCredential(RotateCredential {
             credential: token(),
-        });
+        }));
         assert!(matches!(w.propose(w.claim(3)), Ok(Done::Granted { .. })));
     }
 }
@@ -98,14 +100,14 @@ fn the_journal_of_the_survivor_settles_its_own_mints() {
 #[test]
 fn ids_and_join_tokens_of_the_lost_cluster_are_not_used_again() {
     let mut w = saved(Strategy::OAuth2ClientCredentials, ReplayPolicy::Safe);
-    w.done(Command::AddAuthority {
+    w.done(Command::AddAuthority(AddAuthority {
         certificate: vec![1],
         key: sealed("k"),
-    });
-    w.done(Command::CreateJoinToken {
+    }));
+    w.done(Command::CreateJoinToken(CreateJoinToken {
         id: JoinTokenId([7; 32]),
         lifetime_ms: 60_000,
-    });
+    }));
     let lost = w.state.meta.next_replica;
     assert_eq!(begin_again(&mut w, None).replica, ReplicaId(lost));
     assert!(w.state.join_tokens.is_empty());

@@ -7,7 +7,10 @@ mod support;
 use std::collections::BTreeMap;
 
 use evermint_core::audit::AuditEvent;
-use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::command::{
+    ClaimRevocation, Command, ConfigureRefresh, Done, Refusal, RevokeProvider, RevokeRefresh,
+    RevokeValue, SettleRevocation,
+};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
@@ -21,7 +24,7 @@ use support::*;
 /// A world whose refresh has a revocation endpoint, after its first mint.
 fn world(strategy: Strategy) -> World {
     let mut w = World::new(ReplayPolicy::Strict);
-    w.done(Command::ConfigureRefresh {
+    w.done(Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: RefreshConfig {
             revoke_url: "https://issuer.example/revoke".to_owned(),
@@ -29,7 +32,7 @@ fn world(strategy: Strategy) -> World {
         },
         material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-0"))]),
         expires_at: None,
-    });
+    }));
     mint(&mut w, 1, "at-1");
     w
 }
@@ -42,9 +45,9 @@ fn mint(w: &mut World, ticket: u128, value: &str) {
 }
 
 fn revoke() -> Command {
-    Command::RevokeRefresh {
+    Command::RevokeRefresh(RevokeRefresh {
         credential: token(),
-    }
+    })
 }
 
 fn only(w: &World) -> &Revocation {
@@ -66,21 +69,21 @@ fn end(w: &World) -> &End {
 fn claim(w: &World, session: SessionId, tries: u32) -> Command {
     let revocation = only(w);
     let assignment = &w.state.shards[&revocation.shard];
-    Command::ClaimRevocation {
+    Command::ClaimRevocation(ClaimRevocation {
         revocation: revocation.id.clone(),
         owner: REPLICA,
         session,
         shard_epoch: assignment.epoch,
         expected_tries: tries,
-    }
+    })
 }
 
 fn settle(w: &World, tries: u32, class: Option<FailureClass>) -> Command {
-    Command::SettleRevocation {
+    Command::SettleRevocation(SettleRevocation {
         revocation: only(w).id.clone(),
         tries,
         failure: class.map(failure),
-    }
+    })
 }
 
 /// Whether a record of the state contains the text.
@@ -127,7 +130,7 @@ fn without_a_revocation_endpoint_nothing_is_deleted() {
     let mut w = World::new(ReplayPolicy::Strict);
     let refused = Err(Refusal::NotRevocable(key("TOKEN")));
     assert_eq!(w.propose(revoke()), refused);
-    let provider = Command::RevokeProvider { id: ProviderId(1) };
+    let provider = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });
     assert_eq!(w.propose(provider), refused);
     assert!(w.token().refresh.is_some());
 }
@@ -135,10 +138,12 @@ fn without_a_revocation_endpoint_nothing_is_deleted() {
 #[test]
 fn a_provider_goes_at_once_and_its_revocations_stay() {
     let mut w = world(Strategy::OAuth2RefreshToken);
-    w.done(Command::RevokeProvider { id: ProviderId(1) });
+    w.done(Command::RevokeProvider(RevokeProvider {
+        id: ProviderId(1),
+    }));
     assert!(w.state.providers.is_empty() && w.state.credentials.is_empty());
     assert_eq!(only(&w).provider.as_str(), "p");
-    let again = Command::RevokeProvider { id: ProviderId(1) };
+    let again = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });
     assert_eq!(w.propose(again), Ok(Done::Changed(false)));
 }
 
@@ -214,7 +219,7 @@ fn a_mint_under_way_is_waited_for_and_revoked_with_the_rest() {
         w.done(grant);
         let late = w.commit(2, "at-2");
         w.done(match whole_provider {
-            true => Command::RevokeProvider { id: ProviderId(1) },
+            true => Command::RevokeProvider(RevokeProvider { id: ProviderId(1) }),
             false => revoke(),
         });
         assert_eq!(work(&w).awaits, Some(TicketId(2)));
@@ -263,10 +268,10 @@ fn a_mint_that_brings_nothing_ends_the_wait() {
 #[test]
 fn a_superseded_value_is_revoked_after_its_grace_and_the_grant_never() {
     let mut w = world(Strategy::OAuth2ClientCredentials);
-    let rotate = Command::RevokeValue {
+    let rotate = Command::RevokeValue(RevokeValue {
         credential: token(),
         grace_ms: 60_000,
-    };
+    });
     w.done(rotate);
     assert!(
         w.state.revocations.is_empty(),
@@ -284,20 +289,20 @@ fn a_superseded_value_is_revoked_after_its_grace_and_the_grant_never() {
     assert_eq!(w.state.revocations.len(), 1, "one wish, one value");
 
     let mut w = world(Strategy::OAuth2RefreshToken);
-    let rotate = Command::RevokeValue {
+    let rotate = Command::RevokeValue(RevokeValue {
         credential: token(),
         grace_ms: 0,
-    };
+    });
     assert_eq!(w.propose(rotate), Err(Refusal::GrantAtStake(key("TOKEN"))));
 }
 
 #[test]
 fn a_value_that_ended_within_its_grace_needs_no_word() {
     let mut w = world(Strategy::OAuth2ClientCredentials);
-    w.done(Command::RevokeValue {
+    w.done(Command::RevokeValue(RevokeValue {
         credential: token(),
         grace_ms: 86_400_000,
-    });
+    }));
     mint(&mut w, 2, "at-2");
     w.wait(3_600_000);
     let due = claim(&w, SESSION, 0);
@@ -310,12 +315,12 @@ fn a_value_that_ended_within_its_grace_needs_no_word() {
 fn a_static_value_is_not_shown_to_an_issuer_that_never_gave_it() {
     let mut w = world(Strategy::OAuth2RefreshToken);
     // The current configuration has not minted anything yet.
-    w.done(Command::ConfigureRefresh {
+    w.done(Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
         config: w.token().refresh.as_ref().unwrap().config.clone(),
         material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-9"))]),
         expires_at: None,
-    });
+    }));
     w.done(revoke());
     assert!(work(&w).tokens.is_empty());
     assert!(w.token().value.is_some(), "it is not this grant's");
@@ -326,24 +331,24 @@ fn only_so_many_ends_are_remembered() {
     let mut w = world(Strategy::OAuth2RefreshToken);
     let refresh = w.token().refresh.clone().unwrap();
     for _ in 0..ENDED_MAX + 3 {
-        w.done(Command::ConfigureRefresh {
+        w.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
             config: refresh.config.clone(),
             material: refresh.material.clone(),
             expires_at: None,
-        });
+        }));
         w.done(revoke());
         w.wait(millis(BOUND));
         let open = w.state.revocations.values().find(|r| r.work().is_some());
         let revocation = open.unwrap().id.clone();
         let epoch = w.state.shards[&open.unwrap().shard].epoch;
-        w.done(Command::ClaimRevocation {
+        w.done(Command::ClaimRevocation(ClaimRevocation {
             revocation,
             owner: REPLICA,
             session: SESSION,
             shard_epoch: epoch,
             expected_tries: 0,
-        });
+        }));
     }
     assert_eq!(w.state.revocations.len(), ENDED_MAX);
 }

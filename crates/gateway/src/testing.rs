@@ -12,7 +12,10 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::apply::apply;
 use evermint_core::audit::Origin;
-use evermint_core::command::{Answer, Command, Done, Outcome, Proposal};
+use evermint_core::command::{
+    Answer, AssignShards, Bootstrap, ChooseVoters, Command, CommitMint, Done, FailMint,
+    GrantTicket, Outcome, Proposal, RemoveReplica, ReplaceAuthority, RotateCredential,
+};
 use evermint_core::credential::{Reason, RefreshConfig};
 use evermint_core::field::FieldError;
 use evermint_core::id::{
@@ -110,21 +113,21 @@ impl FakeCluster {
             shards: 4,
             ..Settings::default()
         };
-        cluster.apply(Command::Bootstrap {
+        cluster.apply(Command::Bootstrap(Bootstrap {
             settings,
             data_key: DataKeyId(1),
             wrapped,
             installation: InstallationId(1),
             peer_address: "127.0.0.1:1".to_owned(),
             api_address: "http://127.0.0.1:2".to_owned(),
-        });
+        }));
         let session = cluster.identity().1;
-        cluster.apply(Command::AssignShards {
+        cluster.apply(Command::AssignShards(AssignShards {
             based_on: 0,
             moves: (0..4)
                 .map(|shard| (evermint_core::id::ShardId(shard), ReplicaId(1), session))
                 .collect(),
-        });
+        }));
         cluster
     }
 
@@ -242,7 +245,7 @@ impl FakeCluster {
             let sealed = self.0.keyring.seal(&context, &Secret::from(token));
             (key.clone(), sealed.expect("the data key is loaded"))
         });
-        self.apply(Command::CommitMint {
+        self.apply(Command::CommitMint(CommitMint {
             credential: credential.clone(),
             ticket,
             mint: SealedMint {
@@ -251,7 +254,7 @@ impl FakeCluster {
                 new_material: BTreeMap::new(),
                 material_lifetimes_ms: BTreeMap::new(),
             },
-        })
+        }))
     }
 
     /// Grants a ticket, and commits a failure.
@@ -260,11 +263,11 @@ impl FakeCluster {
     /// As [`mint`](Self::mint).
     pub fn fail(&self, credential: &CredentialId, failure: Failure) -> Answer {
         let ticket = self.grant(credential);
-        self.apply(Command::FailMint {
+        self.apply(Command::FailMint(FailMint {
             credential: credential.clone(),
             ticket,
             failure,
-        })
+        }))
     }
 
     /// Grants a ticket; if the credential is not due, rotates it first, as an operator does.
@@ -274,16 +277,16 @@ impl FakeCluster {
     pub fn grant(&self, id: &CredentialId) -> TicketId {
         let due = self.committed().credentials[id].due();
         if due.is_some_and(|(at, _)| at > self.now()) {
-            self.apply(Command::RotateCredential {
+            self.apply(Command::RotateCredential(RotateCredential {
                 credential: id.clone(),
-            });
+            }));
         }
         let state = self.committed();
         let credential = &state.credentials[id];
         let refresh = credential.refresh.as_ref().expect("it has a refresh");
         let ticket = TicketId(Uuid::new_v4().as_u128());
         let owner = &state.shards[&credential.shard];
-        let answer = self.apply(Command::GrantTicket {
+        let answer = self.apply(Command::GrantTicket(GrantTicket {
             credential: id.clone(),
             ticket,
             owner: owner.replica,
@@ -294,7 +297,7 @@ impl FakeCluster {
             expected_attempt: credential.attempt,
             reason: Reason::Due,
             budget_ms: 0,
-        });
+        }));
         assert!(
             matches!(answer.outcome, Ok(Done::Granted { .. })),
             "{:?}",
@@ -566,7 +569,7 @@ impl ClusterControl for FakeCluster {
             ));
         }
         let outcome: Outcome = self
-            .propose_for(by, Command::RemoveReplica { replica })
+            .propose_for(by, Command::RemoveReplica(RemoveReplica { replica }))
             .await?
             .outcome;
         Ok(outcome == Ok(Done::Changed(true)))
@@ -577,7 +580,7 @@ impl ClusterControl for FakeCluster {
         by: Option<Origin>,
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), ControlError> {
-        let chosen = self.propose_for(by, Command::ChooseVoters { voters });
+        let chosen = self.propose_for(by, Command::ChooseVoters(ChooseVoters { voters }));
         let outcome: Outcome = chosen.await?.outcome;
         outcome
             .map(drop)
@@ -585,14 +588,14 @@ impl ClusterControl for FakeCluster {
     }
 
     async fn replace_authority(&self, by: Option<Origin>) -> Result<(), ControlError> {
-        let replace = Command::ReplaceAuthority {
+        let replace = Command::ReplaceAuthority(ReplaceAuthority {
             certificate: vec![2],
             key: Sealed {
                 key: DataKeyId(1),
                 nonce: [0; 12],
                 ciphertext: vec![2],
             },
-        };
+        });
         let outcome: Outcome = self.propose_for(by, replace).await?.outcome;
         outcome
             .map(drop)

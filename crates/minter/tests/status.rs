@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_actors::{Config, Responses, Tree};
-use evermint_core::command::Command;
+use evermint_core::command::{AddDataKey, Command, ConfigureRefresh, RotateCredential};
 use evermint_core::credential::{Credential, Verdict};
 use evermint_core::id::{CredentialId, CredentialKey, ProviderId};
 use evermint_core::port::StateView;
@@ -135,12 +135,14 @@ impl World {
         let context = Context::material(&id, "refresh_token");
         let sealed = self.cluster.keyring().seal(&context, &token).unwrap();
         let client = [("client_id", seeded.client_id.as_str())];
-        let configured = self.cluster.apply(Command::ConfigureRefresh {
-            credential: id.clone(),
-            config: order(Strategy::OAuth2RefreshToken, token_url, &client, &[]).config,
-            material: BTreeMap::from([("refresh_token".to_owned(), sealed)]),
-            expires_at: None,
-        });
+        let configured = self
+            .cluster
+            .apply(Command::ConfigureRefresh(ConfigureRefresh {
+                credential: id.clone(),
+                config: order(Strategy::OAuth2RefreshToken, token_url, &client, &[]).config,
+                material: BTreeMap::from([("refresh_token".to_owned(), sealed)]),
+                expires_at: None,
+            }));
         configured.outcome.unwrap();
         self.until(&id, |c| c.generation.0 == 1).await
     }
@@ -159,7 +161,7 @@ impl World {
     async fn check(&self, name: &str, before: Credential, row: (Verdict, &str, &str)) {
         let (verdict, cause, remedy) = row;
         let credential = before.id.clone();
-        let rotate = Command::RotateCredential { credential };
+        let rotate = Command::RotateCredential(RotateCredential { credential });
         self.cluster.apply(rotate).outcome.unwrap();
         let failed = |c: &Credential| c.refresh.as_ref().unwrap().health.verdict == verdict;
         let after = self.until(&before.id, failed).await;
@@ -220,7 +222,7 @@ async fn a_token_that_the_issuer_repeats_is_not_served_past_its_end() {
     let mut ends = Vec::new();
     for generation in 2..=3 {
         let credential = id.clone();
-        let rotate = Command::RotateCredential { credential };
+        let rotate = Command::RotateCredential(RotateCredential { credential });
         world.cluster.apply(rotate).outcome.unwrap();
         let credential = world.until(&id, |c| c.generation.0 == generation).await;
         ends.push(credential.value.unwrap().expires_at.unwrap());
@@ -250,10 +252,10 @@ async fn a_response_that_cannot_be_read_is_stored_before_the_credential_is_in_do
     // A later process reads it from the disk, also after a change of the data key.
     let keyring = world.cluster.keyring();
     let (id_of_key, wrapped) = next_data_key(&keyring, &world.cluster.state()).unwrap();
-    let changed = world.cluster.apply(Command::AddDataKey {
+    let changed = world.cluster.apply(Command::AddDataKey(AddDataKey {
         id: id_of_key,
         wrapped,
-    });
+    }));
     changed.outcome.unwrap();
     keyring.follow(&world.cluster.state()).unwrap();
     let stored = Responses::open(world.dirs[1].path())

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AssignShards, Command, ExpireTicket};
 use evermint_core::id::{CredentialId, ReplicaId, SessionId, ShardId, TicketId};
 use evermint_core::placement::rendezvous;
 use evermint_core::state::State;
@@ -237,7 +237,7 @@ impl Leadership {
             open.expires_at = now + PROPOSAL_RETRY;
             self.expiries.insert((open.expires_at, credential.clone()));
             let ticket = open.ticket;
-            commands.push(Command::ExpireTicket { credential, ticket });
+            commands.push(Command::ExpireTicket(ExpireTicket { credential, ticket }));
         }
         commands
     }
@@ -266,10 +266,10 @@ impl Leadership {
             return (None, next);
         }
         self.assigned = Some((version, now));
-        let command = Command::AssignShards {
+        let command = Command::AssignShards(AssignShards {
             based_on: version,
             moves,
-        };
+        });
         (Some(command), Some(now + PROPOSAL_RETRY))
     }
 

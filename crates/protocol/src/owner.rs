@@ -34,7 +34,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, Done};
+use evermint_core::command::{AbandonTicket, Answer, Command, Done, FailMint, GrantTicket};
 use evermint_core::credential::{Credential, Phase, Reason};
 use evermint_core::id::{
     Attempt, AuthorizationEpoch, CredentialId, Generation, Position, ReplicaId, SessionId,
@@ -411,11 +411,11 @@ impl Owner {
             (Stage::Minting { flight, .. }, Event::Minted(Err(failure))) => {
                 let credential = self.credential.clone();
                 let ticket = flight.ticket;
-                let end = Command::FailMint {
+                let end = Command::FailMint(FailMint {
                     credential,
                     ticket,
                     failure,
-                };
+                });
                 self.settle(ticket, end, &mut out)
             }
             (Stage::Minting { flight, .. }, Event::Minted(Ok(mint))) => {
@@ -499,7 +499,7 @@ impl Owner {
 
     /// Requests a ticket.
     fn request(&self, flight: Flight, out: &mut Vec<Action>) -> Stage {
-        out.push(Action::Propose(Command::GrantTicket {
+        out.push(Action::Propose(Command::GrantTicket(GrantTicket {
             credential: self.credential.clone(),
             ticket: flight.ticket,
             owner: self.me.replica,
@@ -510,7 +510,7 @@ impl Owner {
             expected_attempt: Attempt(flight.attempt.0 - 1),
             reason: flight.reason,
             budget_ms: millis(flight.deadline.budget),
-        }));
+        })));
         Stage::Requesting(flight)
     }
 
@@ -539,7 +539,11 @@ impl Owner {
     /// Ends a ticket under which no request was sent.
     fn abandon(&self, ticket: TicketId, out: &mut Vec<Action>) -> Stage {
         let credential = self.credential.clone();
-        self.settle(ticket, Command::AbandonTicket { credential, ticket }, out)
+        self.settle(
+            ticket,
+            Command::AbandonTicket(AbandonTicket { credential, ticket }),
+            out,
+        )
     }
 
     fn settle(&self, ticket: TicketId, end: Command, out: &mut Vec<Action>) -> Stage {
@@ -562,7 +566,7 @@ impl Owner {
     /// owners that failed together do not retry together.
     fn back_off(&mut self, now: MonoMs, ticket: TicketId, next: Stage) -> Stage {
         let longest = match &next {
-            Stage::Unsettled(_, Command::CommitMint { .. }) => COMMIT_BACKOFF_MAX,
+            Stage::Unsettled(_, Command::CommitMint(_)) => COMMIT_BACKOFF_MAX,
             _ => BACKOFF_MAX,
         };
         let full = BACKOFF_MIN

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AbandonTicket, Command};
 use evermint_core::credential::{Credential, Phase, Ticket};
 use evermint_core::id::{CredentialId, Position, TicketId};
 use evermint_core::state::State;
@@ -96,10 +96,10 @@ pub(crate) fn settle(
         return None;
     }
     match entry.filter(|entry| entry.ticket == ticket.id) {
-        None => Some(Command::AbandonTicket {
+        None => Some(Command::AbandonTicket(AbandonTicket {
             credential: credential.id.clone(),
             ticket: ticket.id,
-        }),
+        })),
         Some(entry) => match &entry.progress {
             Progress::Sending => None,
             Progress::Response(mint) => Some(mint.clone().commit(credential.id.clone(), ticket.id)),

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, Done};
+use evermint_core::command::{Answer, ClaimRevocation, Command, Done, SettleRevocation};
 use evermint_core::id::{Position, ShardEpoch};
 use evermint_core::mint::Failure;
 use evermint_core::port::ProposeError;
@@ -201,11 +201,11 @@ impl Revoker {
             }
             (Stage::Revoking(this), Event::Revoked(result)) => {
                 self.failures = 0;
-                let end = Command::SettleRevocation {
+                let end = Command::SettleRevocation(SettleRevocation {
                     revocation: self.id.clone(),
                     tries: this.number,
                     failure: result.err(),
-                };
+                });
                 settle(this.number, end, &mut out)
             }
             (Stage::Settling(..), Event::Proposed(Ok(answer))) => {
@@ -244,13 +244,15 @@ impl Revoker {
         if work.next_at() > now.cluster {
             return;
         }
-        out.push(Action::Propose(Box::new(Command::ClaimRevocation {
-            revocation: self.id.clone(),
-            owner: self.me.replica,
-            session: self.me.session,
-            shard_epoch,
-            expected_tries: work.tries,
-        })));
+        out.push(Action::Propose(Box::new(Command::ClaimRevocation(
+            ClaimRevocation {
+                revocation: self.id.clone(),
+                owner: self.me.replica,
+                session: self.me.session,
+                shard_epoch,
+                expected_tries: work.tries,
+            },
+        ))));
         self.stage = Stage::Claiming(Try {
             number: work.tries + 1,
             deadline: Deadline {

@@ -5,7 +5,7 @@ mod support;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AssignShards, Command, ExpireTicket, RemoveReplica};
 use evermint_core::id::{ReplicaId, SessionId, TicketId};
 use evermint_core::time::MonoMs;
 use evermint_protocol::leader::{Leader, MOVES_MAX, PROPOSAL_RETRY};
@@ -34,10 +34,10 @@ fn beat(leader: &mut Leader, who: &[Identity], now: MonoMs) {
 }
 
 fn expire(ticket: u128) -> Command {
-    Command::ExpireTicket {
+    Command::ExpireTicket(ExpireTicket {
         credential: token(),
         ticket: TicketId(ticket),
-    }
+    })
 }
 
 /// Applies the leader's proposals until there are none. Returns the number of moved shards.
@@ -49,7 +49,7 @@ fn settle(leader: &mut Leader, world: &mut World, now: MonoMs) -> usize {
             return moved;
         }
         for command in commands {
-            if let Command::AssignShards { moves, .. } = &command {
+            if let Command::AssignShards(AssignShards { moves, .. }) = &command {
                 moved += moves.len();
             }
             world.done(command);
@@ -153,7 +153,7 @@ fn one_command_moves_a_bounded_number_and_waits_for_its_effect() {
     let mut leader = in_office(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     let commands = leader.tick(&world.state, T0);
-    let [Command::AssignShards { based_on: 0, moves }] = commands.as_slice() else {
+    let [Command::AssignShards(AssignShards { based_on: 0, moves })] = commands.as_slice() else {
         panic!("{commands:?}");
     };
     assert!(moves.len() <= MOVES_MAX);
@@ -245,9 +245,9 @@ fn a_replica_that_is_removed_gives_up_its_shards() {
     let mut leader = in_office(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
-    world.done(Command::RemoveReplica {
+    world.done(Command::RemoveReplica(RemoveReplica {
         replica: THIRD.replica,
-    });
+    }));
     beat(&mut leader, &[THIRD], T0);
     assert!(settle(&mut leader, &mut world, T0) > 0);
     assert_eq!(owners(&world).len(), 2);

@@ -4,7 +4,7 @@ mod support;
 
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command};
+use evermint_core::command::{Answer, Command, DeleteProvider};
 use evermint_core::credential::{Phase, Verdict};
 use evermint_core::id::TicketId;
 use evermint_core::mint::FailureClass;
@@ -517,9 +517,9 @@ fn a_reconfiguration_before_the_request_sends_nothing() {
 #[test]
 fn a_credential_that_is_deleted_meanwhile_ends_the_cycle() {
     let mut bench = Bench::minting();
-    bench.world.done(Command::DeleteProvider {
+    bench.world.done(Command::DeleteProvider(DeleteProvider {
         id: token().provider,
-    });
+    }));
     assert_eq!(bench.step(Event::Changed), ["abort"]);
     assert_eq!(
         bench.step(Event::Minted(Ok(minted("a")))),

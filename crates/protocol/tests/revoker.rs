@@ -6,7 +6,7 @@ mod support;
 
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command};
+use evermint_core::command::{Answer, Command, RevokeRefresh};
 use evermint_core::mint::FailureClass;
 use evermint_core::port::ProposeError;
 use evermint_core::revocation::{Revocation, Stage};
@@ -28,9 +28,9 @@ impl Bench {
     fn new() -> Self {
         let mut world = World::new();
         world.assign(ME);
-        world.done(Command::RevokeRefresh {
+        world.done(Command::RevokeRefresh(RevokeRefresh {
             credential: token(),
-        });
+        }));
         let id = world.state.revocations.keys().next().unwrap().clone();
         Self {
             seen: Facts::of(&world.state, &id, ME),

@@ -28,7 +28,7 @@ pub struct Config {
     /// Peer addresses of replicas to join. Needed for the first start only.
     pub peers: Vec<String>,
     /// Needed to start a new cluster.
-    pub bootstrap: Option<Bootstrap>,
+    pub bootstrap: Option<BootstrapConfig>,
     /// The key-encryption keys. Replicas prove to each other that they hold the same one.
     pub keyring: Arc<Keyring>,
     /// Mutual TLS between replicas. Without it, everybody on the network path can read and change
@@ -46,7 +46,7 @@ pub struct Config {
 
 /// The start of a new cluster.
 #[derive(Clone, Debug)]
-pub struct Bootstrap {
+pub struct BootstrapConfig {
     /// Number of replicas without a cluster, including this one, that have to find each other first. The one
     /// with the smallest peer address then starts the cluster, and the others join it. With `None`, this replica
     /// starts a cluster only after [`init`](crate::init).

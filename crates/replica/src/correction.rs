@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, CorrectClock};
 use evermint_core::time::millis;
 use evermint_protocol::clock::ClockCorrection;
 
@@ -29,7 +29,7 @@ pub(crate) async fn run(local: Arc<Local>) {
             continue;
         };
         let ahead_ms = millis(ahead);
-        match propose::propose(&local, Command::CorrectClock { ahead_ms }).await {
+        match propose::propose(&local, Command::CorrectClock(CorrectClock { ahead_ms })).await {
             Ok(_) => tracing::warn!(ahead_ms, "corrected the cluster clock"),
             Err(error) => tracing::warn!(%error, ahead_ms, "cannot correct the cluster clock yet"),
         }

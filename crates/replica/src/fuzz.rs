@@ -1,7 +1,7 @@
 //! Fuzz tests for data from the store and from other replicas.
 
 use bytes::Bytes;
-use evermint_core::command::{Batch, Command, Proposal};
+use evermint_core::command::{Batch, Command, Proposal, RegisterReplica};
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::state::{Replica, State};
 use evermint_core::time::UnixMs;
@@ -17,11 +17,11 @@ use crate::snapshot::{Assembly, parts};
 use crate::stored::{EncodedBatch, entry, from_wire, payload_bytes, to_wire, vote_from_wire};
 
 fn batch() -> Batch {
-    let register = Command::RegisterReplica {
+    let register = Command::RegisterReplica(RegisterReplica {
         installation: InstallationId(7),
         peer_address: "127.0.0.1:1".to_owned(),
         api_address: "http://127.0.0.1:2".to_owned(),
-    };
+    });
     Batch {
         at: UnixMs(1_000),
         proposals: vec![Proposal {

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::command::{Bootstrap, Command, Done, Refusal, RegisterReplica};
 use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
 use futures::future::join_all;
 use tonic::Code;
 
-use crate::config::{Bootstrap, Config};
+use crate::config::{BootstrapConfig, Config};
 use crate::error::Error;
 use crate::identity::{ClusterId, Identity, Member};
 use crate::local::Local;
@@ -245,16 +245,16 @@ async fn propose_bootstrap(
     config: &Config,
     identity: &Identity,
     peer_address: &str,
-    bootstrap: &Bootstrap,
+    bootstrap: &BootstrapConfig,
 ) -> Result<(), Error> {
-    let command = Command::Bootstrap {
+    let command = Command::Bootstrap(Bootstrap {
         settings: bootstrap.settings.clone(),
         data_key: bootstrap.data_key,
         wrapped: bootstrap.wrapped.clone(),
         installation: identity.installation,
         peer_address: peer_address.to_owned(),
         api_address: config.api_address.clone(),
-    };
+    });
     match propose::propose(local, command).await?.outcome {
         Ok(Done::Replica(FOUNDER)) | Err(Refusal::AlreadyBootstrapped) => {
             tracing::info!("started a new cluster");
@@ -289,11 +289,11 @@ pub(crate) async fn announce(
     if known.peer_address == peer_address && known.api_address == api_address {
         return;
     }
-    let register = Command::RegisterReplica {
+    let register = Command::RegisterReplica(RegisterReplica {
         installation: identity.installation,
         peer_address,
         api_address,
-    };
+    });
     loop {
         match propose::propose(&local, register.clone()).await {
             Ok(answer) => {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal};
+use evermint_core::command::{Command, ExpireTicket, Proposal};
 use evermint_core::id::{ReplicaId, RequestId, SessionId};
 use evermint_core::state::State;
 use evermint_core::time::MonoMs;
@@ -118,13 +118,11 @@ pub(crate) async fn run(local: Arc<Local>) {
 /// Failpoints before and after a command, and their subject.
 fn points(command: &Command) -> Option<(Point, Point, String)> {
     match command {
-        Command::ExpireTicket { credential, .. } => {
+        Command::ExpireTicket(ExpireTicket { credential, .. }) => {
             let subject = credential.key.to_string();
             Some((Point::BeforeExpire, Point::AfterExpire, subject))
         }
-        Command::AssignShards { .. } => {
-            Some((Point::BeforeAssign, Point::AfterAssign, String::new()))
-        }
+        Command::AssignShards(_) => Some((Point::BeforeAssign, Point::AfterAssign, String::new())),
         _ => None,
     }
 }
@@ -135,10 +133,10 @@ fn tickets_elsewhere(state: &State) -> Vec<Command> {
         let ticket = credential.ticket()?;
         let owner = state.shards.get(&credential.shard)?;
         ((ticket.owner, ticket.session) != (owner.replica, owner.session)).then(|| {
-            Command::ExpireTicket {
+            Command::ExpireTicket(ExpireTicket {
                 credential: credential.id.clone(),
                 ticket: ticket.id,
-            }
+            })
         })
     });
     elsewhere.collect()

@@ -67,7 +67,7 @@ mod view;
 
 pub use backup::{BackupError, backup, read_backup};
 pub use clock::SystemClock;
-pub use config::{Bootstrap, BuiltInTls, CACHE_BYTES, Config, Timing, Tls, TlsFiles};
+pub use config::{BootstrapConfig, BuiltInTls, CACHE_BYTES, Config, Timing, Tls, TlsFiles};
 pub use durable::{Damage, SyncPolicy};
 pub use error::Error;
 pub use evermint_protocol::voters::Health;

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use evermint_core::apply::apply;
-use evermint_core::command::{Answer, Command, Refusal};
+use evermint_core::command::{Answer, Command, RaiseFeatureLevel, Refusal};
 use evermint_core::encoding::{decode, encode};
 use evermint_core::record::{BadRecord, Key};
 use evermint_core::state::State;
@@ -162,7 +162,9 @@ impl Machine {
                         self.state.meta.next_replica += 1;
                     }
                     for proposal in &batch.proposals {
-                        if let Command::RaiseFeatureLevel { level } = proposal.command {
+                        if let Command::RaiseFeatureLevel(RaiseFeatureLevel { level }) =
+                            proposal.command
+                        {
                             version::check(level)?;
                         }
                         let (answer, keys) = apply(&mut self.state, proposal, batch.at);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal};
+use evermint_core::command::{Command, Proposal, RemoveReplica};
 use evermint_core::id::{ReplicaId, RequestId};
 use evermint_core::state::State;
 use evermint_protocol::membership::{Membership, Step, next_step};
@@ -193,7 +193,7 @@ async fn take(local: &Local, step: Step) -> Result<(), String> {
         Step::DropLearners(learners) => ChangeMembers::RemoveNodes(ids(learners)),
         Step::RemoveReplica(replica) => {
             let request = RequestId(Uuid::new_v4().as_u128());
-            let command = Command::RemoveReplica { replica };
+            let command = Command::RemoveReplica(RemoveReplica { replica });
             let done = local
                 .batcher
                 .submit(Proposal {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
-use evermint_core::command::{Answer, Command, Done, Kind, Refusal};
+use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal, RemoveReplica};
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::port::{Change, ProposeError, Proposer, StateView};
 use evermint_core::state::State;
@@ -271,7 +271,7 @@ impl Node {
             return Err(Error::Config(problem.to_owned()));
         }
         members::may_remove(local, replica)?;
-        let command = Command::RemoveReplica { replica };
+        let command = Command::RemoveReplica(RemoveReplica { replica });
         match self.propose_for(by, command).await?.outcome {
             Ok(Done::Changed(false)) if !members::votes(local, replica) => {
                 return Err(Refusal::NotFound(Kind::Replica).into());
@@ -295,7 +295,7 @@ impl Node {
         if !voters.is_empty() {
             members::may_choose(&self.0.local, &voters)?;
         }
-        let command = Command::ChooseVoters { voters };
+        let command = Command::ChooseVoters(ChooseVoters { voters });
         let answer = self.propose_for(by, command).await?;
         answer.outcome.map(drop).map_err(Error::from)
     }

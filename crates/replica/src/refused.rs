@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
-use evermint_core::command::Command;
+use evermint_core::command::{Command, RecordRefusals};
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
 use evermint_protocol::refusals::Refusals;
@@ -89,9 +89,9 @@ pub(crate) async fn record(local: Arc<Local>) {
     loop {
         refused.more.notified().await;
         let calls = refused.lock().take(REFUSED_MAX);
-        let command = Command::RecordRefusals {
+        let command = Command::RecordRefusals(RecordRefusals {
             calls: calls.clone(),
-        };
+        });
         if let Err(error) = propose::propose(&local, command).await {
             tracing::debug!(%error, "refused joins wait to be recorded");
             for (by, refused_calls) in calls {

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use evermint_core::admission::BadJoinToken;
-use evermint_core::command::{Command, Done, Proposal, Refusal};
+use evermint_core::command::{AdmitReplica, Command, Done, Proposal, Refusal, RegisterReplica};
 use evermint_core::encoding::{decode, encode};
 use evermint_core::forwarding;
 use evermint_core::id::{InstallationId, ReplicaId};
@@ -417,13 +417,13 @@ impl Door {
                     return Ok(refused);
                 }
                 security::check_join(&self.keyring, &self.challenge, &request)?;
-                let admit = Command::AdmitReplica {
+                let admit = Command::AdmitReplica(AdmitReplica {
                     token: asked.token,
                     installation,
                     key: asked.key,
                     peer_address: request.peer_address,
                     api_address: request.api_address,
-                };
+                });
                 let replica = place(local, admit).await?;
                 let state = local.views.state();
                 let (certificate, authority) =
@@ -448,11 +448,11 @@ impl Door {
                     return Ok(refused);
                 }
                 security::check_join(&self.keyring, &self.challenge, &request)?;
-                let register = Command::RegisterReplica {
+                let register = Command::RegisterReplica(RegisterReplica {
                     installation,
                     peer_address: request.peer_address,
                     api_address: request.api_address,
-                };
+                });
                 let replica = place(local, register).await?;
                 Ok(welcome(local, replica))
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use evermint_core::command::{Batch, Command, Proposal};
+use evermint_core::command::{Batch, Bootstrap, Command, CreateProvider, Proposal, UpdateProvider};
 use evermint_core::id::{InstallationId, Name, ProviderId, ProviderType, RequestId, Workspace};
 use evermint_core::secret::{DataKeyId, WrappedKey};
 use evermint_core::settings::Settings;
@@ -177,7 +177,7 @@ fn batch(index: u64, bytes: usize) -> Batch {
     let id = ProviderId(u128::from(index % PROVIDERS));
     let config = [("text".to_owned(), "x".repeat(bytes))];
     let command = match index {
-        0 => Command::Bootstrap {
+        0 => Command::Bootstrap(Bootstrap {
             settings: Settings {
                 audit_retention: 100,
                 ..Settings::default()
@@ -191,8 +191,8 @@ fn batch(index: u64, bytes: usize) -> Batch {
             installation: InstallationId(1),
             peer_address: String::new(),
             api_address: String::new(),
-        },
-        1..=PROVIDERS => Command::CreateProvider {
+        }),
+        1..=PROVIDERS => Command::CreateProvider(CreateProvider {
             id,
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("p{index}")).expect("letters and digits"),
@@ -200,14 +200,14 @@ fn batch(index: u64, bytes: usize) -> Batch {
             config: config.into(),
             credentials: BTreeMap::new(),
             refreshes: Default::default(),
-        },
-        _ => Command::UpdateProvider {
+        }),
+        _ => Command::UpdateProvider(UpdateProvider {
             id,
             expected_version: None,
             config: config.map(|(key, value)| (key, Some(value))).into(),
             credentials: BTreeMap::new(),
             expires_at: BTreeMap::new(),
-        },
+        }),
     };
     Batch {
         at: UnixMs(index),

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, RaiseFeatureLevel};
 use evermint_protocol::membership::next_feature_level;
 
 use crate::local::Local;
@@ -25,7 +25,12 @@ pub(crate) async fn run(local: Arc<Local>) {
         let Some(level) = next_feature_level(state.meta.feature_level, known) else {
             continue;
         };
-        match propose::propose(&local, Command::RaiseFeatureLevel { level }).await {
+        match propose::propose(
+            &local,
+            Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),
+        )
+        .await
+        {
             Ok(_) => tracing::info!(level, "raised the feature level of the cluster"),
             Err(error) => tracing::warn!(%error, level, "cannot raise the feature level yet"),
         }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use evermint_core::admission::{BadJoinToken, JoinTicket, JoinTokenId, sha256};
 use evermint_core::audit::{AuditEvent, AuditRecord};
-use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::command::{Command, CreateJoinToken, Done, Refusal};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::{Proposer, StateView};
 use evermint_core::secret::{DataKeyId, Secret};
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
-use evermint_replica::{Bootstrap, BuiltInTls, Config, Node, Tls, TlsFiles};
+use evermint_replica::{BootstrapConfig, BuiltInTls, Config, Node, Tls, TlsFiles};
 use evermint_seal::{Context, Kek, Keyring, generate_data_key};
 use evermint_tls::{Connector, client_config, provider};
 use rcgen::{CertificateParams, Issuer, KeyPair};
@@ -52,7 +52,7 @@ impl Site {
 
     async fn found(&self, home: &Home) -> Node {
         start(Config {
-            bootstrap: Some(Bootstrap {
+            bootstrap: Some(BootstrapConfig {
                 data_key: DataKeyId(1),
                 wrapped: generate_data_key(&self.kek).unwrap(),
                 ..bootstrap()
@@ -91,7 +91,10 @@ async fn ticket(node: &Node) -> JoinTicket {
     let id = JoinTokenId(sha256(&token));
     let lifetime_ms = 600_000;
     let made = node
-        .propose(Command::CreateJoinToken { id, lifetime_ms })
+        .propose(Command::CreateJoinToken(CreateJoinToken {
+            id,
+            lifetime_ms,
+        }))
         .await;
     assert_eq!(made.unwrap().outcome, Ok(Done::Ok));
     let state = node.state();

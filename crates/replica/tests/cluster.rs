@@ -7,7 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, Proposal, Refusal};
+use evermint_core::command::{
+    Answer, AssignShards, Command, CreateProvider, DeleteProvider, Proposal, Refusal,
+    UpdateProvider,
+};
 use evermint_core::encoding::{decode, encode};
 use evermint_core::id::{Position, ProviderId, ReplicaId, RequestId, SessionId, ShardId};
 use evermint_core::port::{Clock, ProposeError, Proposer, StateView, Touched};
@@ -99,10 +102,10 @@ async fn a_peer_may_not_propose_what_is_for_the_leader_alone() {
     let assign = |request| Proposal {
         by: None,
         request: RequestId(request),
-        command: Command::AssignShards {
+        command: Command::AssignShards(AssignShards {
             based_on: 0,
             moves: vec![(ShardId(0), ReplicaId(1), SessionId(1))],
-        },
+        }),
     };
     let refused = send(&cluster[place].1, &assign(1)).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied);
@@ -167,10 +170,10 @@ async fn what_is_for_the_leader_alone_to_propose_is_not_forwarded() {
     let cluster = cluster(3).await;
     let place = leader(&cluster).await;
     let follower = &cluster[(place + 1) % 3].1;
-    let assign = Command::AssignShards {
+    let assign = Command::AssignShards(AssignShards {
         based_on: 0,
         moves: vec![(ShardId(0), ReplicaId(1), SessionId(1))],
-    };
+    });
     let refused = follower.propose(assign).await;
     assert!(
         matches!(refused, Err(ProposeError::Unavailable(_))),
@@ -292,19 +295,19 @@ async fn concurrent_proposals_share_log_entries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_command_that_is_too_long_is_refused_at_once() {
     let cluster = cluster(1).await;
-    let Command::CreateProvider {
+    let Command::CreateProvider(CreateProvider {
         id,
         workspace,
         name,
         kind,
         credentials,
         ..
-    } = create(1)
+    }) = create(1)
     else {
         unreachable!()
     };
     let config = [("big".to_owned(), "x".repeat(2 << 20))].into();
-    let big = Command::CreateProvider {
+    let big = Command::CreateProvider(CreateProvider {
         id,
         workspace,
         name,
@@ -312,7 +315,7 @@ async fn a_command_that_is_too_long_is_refused_at_once() {
         config,
         credentials,
         refreshes: Default::default(),
-    };
+    });
     let refused = cluster[0].1.propose(big).await;
     assert!(matches!(refused, Err(ProposeError::Unavailable(e)) if e.contains("at most")));
 }
@@ -328,7 +331,7 @@ async fn deleted_secrets_stay_in_the_log_until_a_replica_that_is_away_has_caught
     node.shutdown().await;
     drop(node);
 
-    let delete = Command::DeleteProvider { id: ProviderId(1) };
+    let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
     let deleted = cluster[0].1.propose(delete).await.unwrap();
     tokio::time::sleep(Duration::from_secs(4)).await;
     for (_, node) in &cluster {
@@ -362,7 +365,7 @@ async fn deleted_secrets_leave_the_log_although_a_replica_stays_away() {
     all_members([&first, &second]).await;
     write(&first, 1).await;
     second.shutdown().await;
-    let delete = Command::DeleteProvider { id: ProviderId(1) };
+    let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
     let deleted = first.propose(delete).await.unwrap();
     until("the log is purged", || async {
         let heard = first.status().await.heard;
@@ -383,13 +386,13 @@ async fn a_log_of_few_long_entries_is_purged() {
     write(&node, 1).await;
     for n in 0..20 {
         let config = [("long".to_owned(), Some(format!("{n:08}").repeat(1_000)))].into();
-        let update = Command::UpdateProvider {
+        let update = Command::UpdateProvider(UpdateProvider {
             id: ProviderId(1),
             expected_version: None,
             config,
             credentials: BTreeMap::new(),
             expires_at: BTreeMap::new(),
-        };
+        });
         node.propose(update).await.unwrap().outcome.unwrap();
     }
     until("the older half is gone", || async {
@@ -404,7 +407,7 @@ async fn a_log_of_few_long_entries_is_purged() {
 async fn what_was_deleted_leaves_every_log_and_any_replica_can_tell() {
     let cluster = cluster(3).await;
     write(&cluster[0].1, 1).await;
-    let delete = Command::DeleteProvider { id: ProviderId(1) };
+    let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
     let deleted = cluster[1].1.propose(delete).await.unwrap();
     for (_, node) in &cluster {
         let status = until("all logs are cut behind it", || async {
@@ -543,7 +546,7 @@ async fn an_append_may_take_longer_than_a_heartbeat() {
     all_members(&nodes).await;
     // 400 kB take 400 ms: four heartbeats.
     let mut long = create(1);
-    if let Command::CreateProvider { config, .. } = &mut long {
+    if let Command::CreateProvider(CreateProvider { config, .. }) = &mut long {
         config.insert("note".to_owned(), "x".repeat(400_000));
     }
     let answer = nodes[0].propose(long).await.unwrap();

@@ -5,7 +5,7 @@ mod support;
 
 use std::time::Duration;
 
-use evermint_core::command::{Command, Refusal};
+use evermint_core::command::{Command, Refusal, RemoveReplica};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::{Proposer, StateView};
 use evermint_proto::replica::v1::{JoinRequest, JoinResponse};
@@ -261,7 +261,7 @@ async fn a_removed_voter_writes_until_another_replica_can_take_its_vote() {
     let voter = &cluster[0].1;
     let replica = ReplicaId(1);
     voter
-        .propose_for(None, Command::RemoveReplica { replica })
+        .propose_for(None, Command::RemoveReplica(RemoveReplica { replica }))
         .await
         .unwrap();
     write(voter, 1).await;

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal};
+use evermint_core::command::{AddSigningKey, Command, Proposal};
 use evermint_core::encoding::encode;
 use evermint_core::id::{RequestId, SigningKeyId};
 use evermint_core::port::StateView;
@@ -194,7 +194,7 @@ async fn a_certificate_for_something_else_is_no_replicas() {
     let add_key = Proposal {
         request: RequestId(1),
         by: None,
-        command: Command::AddSigningKey {
+        command: Command::AddSigningKey(AddSigningKey {
             id: SigningKeyId(1),
             replaces: None,
             public: vec![1; 32],
@@ -204,7 +204,7 @@ async fn a_certificate_for_something_else_is_no_replicas() {
                 ciphertext: vec![1],
             },
             revoke: false,
-        },
+        }),
     };
     let another = Keyring::new(Kek::generate().unwrap());
     for from in [1, 99] {

@@ -86,7 +86,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use evermint_core::apply::apply;
-    use evermint_core::command::{Command, Done, Proposal, StaticValue};
+    use evermint_core::command::{
+        AddDataKey, Bootstrap, Command, CreateProvider, Done, Proposal, Reseal, RewrapDataKeys,
+        StaticValue, UpdateProvider,
+    };
     use evermint_core::id::{
         CredentialId, CredentialKey, InstallationId, Name, ProviderId, ProviderType, RequestId,
         Workspace,
@@ -109,14 +112,14 @@ mod tests {
                 state: State::default(),
                 requests: 0,
             };
-            let bootstrap = Command::Bootstrap {
+            let bootstrap = Command::Bootstrap(Bootstrap {
                 settings: Settings::default(),
                 data_key: DataKeyId(1),
                 wrapped: generate_data_key(kek).unwrap(),
                 installation: InstallationId(1),
                 peer_address: String::new(),
                 api_address: String::new(),
-            };
+            });
             world.done(bootstrap);
             world
         }
@@ -135,7 +138,7 @@ mod tests {
 
         fn rotate(&mut self, keyring: &Keyring) {
             let (id, wrapped) = next_data_key(keyring, &self.state).unwrap();
-            self.done(Command::AddDataKey { id, wrapped });
+            self.done(Command::AddDataKey(AddDataKey { id, wrapped }));
             keyring.follow(&self.state).unwrap();
         }
 
@@ -146,13 +149,13 @@ mod tests {
                 expires_at: None,
             };
             let credentials = BTreeMap::from([(id().key, Some(value))]);
-            self.done(Command::UpdateProvider {
+            self.done(Command::UpdateProvider(UpdateProvider {
                 id: ProviderId(1),
                 expected_version: None,
                 config: BTreeMap::new(),
                 credentials,
                 expires_at: BTreeMap::new(),
-            });
+            }));
         }
 
         fn value(&self, keyring: &Keyring) -> (DataKeyId, Secret) {
@@ -171,7 +174,7 @@ mod tests {
     }
 
     fn create(world: &mut World) {
-        world.done(Command::CreateProvider {
+        world.done(Command::CreateProvider(CreateProvider {
             id: ProviderId(1),
             workspace: Workspace::default_workspace(),
             name: Name::new("p").unwrap(),
@@ -179,7 +182,7 @@ mod tests {
             config: BTreeMap::new(),
             credentials: BTreeMap::new(),
             refreshes: Default::default(),
-        });
+        }));
     }
 
     #[test]
@@ -198,14 +201,17 @@ mod tests {
             .collect();
         // A reseal prepared before a change does not restore the old value.
         let late = items.clone();
-        assert_eq!(world.done(Command::Reseal { items }), Done::Resealed(1));
+        assert_eq!(
+            world.done(Command::Reseal(Reseal { items })),
+            Done::Resealed(1)
+        );
         assert_eq!(stale(&world.state).count(), 0);
         let (under, clear) = world.value(&keyring);
         assert_eq!((under, clear.expose()), (DataKeyId(2), &b"hunter2"[..]));
 
         world.set(&keyring, "hunter3");
         assert_eq!(
-            world.done(Command::Reseal { items: late }),
+            world.done(Command::Reseal(Reseal { items: late })),
             Done::Resealed(0)
         );
         assert_eq!(world.value(&keyring).1.expose(), b"hunter3");
@@ -226,7 +232,7 @@ mod tests {
         let keys = rewrap(&both, &world.state).unwrap();
         assert_eq!(keys.len(), 2);
         let joined = world.state.meta.next_replica;
-        world.done(Command::RewrapDataKeys { joined, keys });
+        world.done(Command::RewrapDataKeys(RewrapDataKeys { joined, keys }));
         assert!(rewrap(&both, &world.state).unwrap().is_empty());
 
         let after = Keyring::new(new);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use evermint_core::apply::apply;
 use evermint_core::audit::Origin;
-use evermint_core::command::{Answer, Command, Proposal};
+use evermint_core::command::{Answer, AssignShards, Bootstrap, Command, CreateProvider, Proposal};
 use evermint_core::id::{
     CredentialId, InstallationId, Name, Position, ProviderId, ProviderType, ReplicaId, RequestId,
     SessionId, ShardId, Workspace,
@@ -75,14 +75,14 @@ impl FakeCluster {
             me,
         };
         let shards = settings.shards;
-        cluster.apply(Command::Bootstrap {
+        cluster.apply(Command::Bootstrap(Bootstrap {
             settings,
             data_key: DATA_KEY,
             wrapped,
             installation: InstallationId(1),
             peer_address: "127.0.0.1:7444".to_owned(),
             api_address: "http://127.0.0.1:7443".to_owned(),
-        });
+        }));
         let cluster = Arc::new(cluster);
         cluster.assign_all((0..shards).map(ShardId), me.1);
         cluster
@@ -96,18 +96,18 @@ impl FakeCluster {
     /// Assigns `shards` to this replica in the session `session`.
     pub fn assign_all(&self, shards: impl IntoIterator<Item = ShardId>, session: SessionId) {
         let based_on = self.lock().state.meta.placement_version;
-        self.apply(Command::AssignShards {
+        self.apply(Command::AssignShards(AssignShards {
             based_on,
             moves: shards
                 .into_iter()
                 .map(|shard| (shard, self.me.0, session))
                 .collect(),
-        });
+        }));
     }
 
     /// Creates a provider without credentials.
     pub fn provider(&self, id: u128, name: &str) -> ProviderId {
-        self.apply(Command::CreateProvider {
+        self.apply(Command::CreateProvider(CreateProvider {
             id: ProviderId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(name).expect("a name"),
@@ -115,7 +115,7 @@ impl FakeCluster {
             config: BTreeMap::new(),
             credentials: BTreeMap::new(),
             refreshes: Default::default(),
-        });
+        }));
         ProviderId(id)
     }
 

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command};
+use evermint_core::command::{
+    AbandonTicket, Answer, Command, CommitMint, ExpireTicket, FailMint, GrantTicket,
+};
 use evermint_core::credential::{Credential, Phase, TicketEnd, Verdict};
 use evermint_core::id::CredentialId;
 use evermint_core::invariant;
@@ -50,11 +52,11 @@ impl World {
         }
         self.check_early(before, after, command, answer);
         self.check_revocations(before, after, command, answer);
-        let (Command::GrantTicket { credential, .. }
-        | Command::CommitMint { credential, .. }
-        | Command::FailMint { credential, .. }
-        | Command::ExpireTicket { credential, .. }
-        | Command::AbandonTicket { credential, .. }) = command
+        let (Command::GrantTicket(GrantTicket { credential, .. })
+        | Command::CommitMint(CommitMint { credential, .. })
+        | Command::FailMint(FailMint { credential, .. })
+        | Command::ExpireTicket(ExpireTicket { credential, .. })
+        | Command::AbandonTicket(AbandonTicket { credential, .. })) = command
         else {
             return;
         };
@@ -82,19 +84,19 @@ impl World {
             self.broken("G5", what);
         }
         match (command, &was.phase, answer.outcome.is_ok()) {
-            (Command::ExpireTicket { .. }, Phase::Ticketed(_), true) => {
+            (Command::ExpireTicket(_), Phase::Ticketed(_), true) => {
                 self.coverage.note("tickets expired");
             }
-            (Command::CommitMint { .. }, Phase::InDoubt(_), true) => {
+            (Command::CommitMint(_), Phase::InDoubt(_), true) => {
                 self.coverage.note("mints in doubt that were committed");
             }
-            (Command::AbandonTicket { .. }, Phase::InDoubt(_), true) => {
+            (Command::AbandonTicket(_), Phase::InDoubt(_), true) => {
                 self.coverage.note("mints in doubt that were abandoned");
             }
-            (Command::CommitMint { .. }, _, false) => {
+            (Command::CommitMint(_), _, false) => {
                 self.coverage.note("results refused");
             }
-            (Command::GrantTicket { .. }, _, false) => {
+            (Command::GrantTicket(_), _, false) => {
                 self.coverage.note("grants refused");
             }
             _ => {}

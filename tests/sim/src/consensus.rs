@@ -5,7 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::apply::apply;
-use evermint_core::command::{Answer, Command, Done, Proposal};
+use evermint_core::command::{
+    AbandonTicket, Answer, AssignShards, Bootstrap, Command, CommitMint, ConfigureRefresh,
+    DeleteRefresh, Done, ExpireTicket, FailMint, GrantTicket, MintEarly, Proposal,
+    RaiseFeatureLevel, RegisterReplica, RemoveReplica, ReplaceMaterial, RotateCredential,
+};
 use evermint_core::id::RequestId;
 use evermint_core::record::Key;
 use evermint_core::state::State;
@@ -66,33 +70,37 @@ impl Consensus {
 /// Returns a short description of a command for the trace.
 fn brief(command: &Command) -> String {
     match command {
-        Command::GrantTicket {
+        Command::GrantTicket(GrantTicket {
             credential,
             ticket,
             owner,
             reason,
             ..
-        } => {
+        }) => {
             let (key, reason) = (&credential.key, reason.as_str());
             format!("grant {key} {ticket} to {owner}, {reason}")
         }
-        Command::FailMint {
+        Command::FailMint(FailMint {
             credential,
             ticket,
             failure,
-        } => format!("fail {} {ticket}: {:?}", credential.key, failure.class),
-        Command::CommitMint {
+        }) => format!("fail {} {ticket}: {:?}", credential.key, failure.class),
+        Command::CommitMint(CommitMint {
             credential, ticket, ..
-        }
-        | Command::ExpireTicket { credential, ticket }
-        | Command::AbandonTicket { credential, ticket } => {
+        })
+        | Command::ExpireTicket(ExpireTicket { credential, ticket })
+        | Command::AbandonTicket(AbandonTicket { credential, ticket }) => {
             format!("{} {} {ticket}", command.name(), credential.key)
         }
-        Command::AssignShards { moves, .. } => format!("assign {} shards", moves.len()),
-        Command::ConfigureRefresh { credential, .. }
-        | Command::ReplaceMaterial { credential, .. }
-        | Command::RotateCredential { credential }
-        | Command::DeleteRefresh { credential } => format!("{} {}", command.name(), credential.key),
+        Command::AssignShards(AssignShards { moves, .. }) => {
+            format!("assign {} shards", moves.len())
+        }
+        Command::ConfigureRefresh(ConfigureRefresh { credential, .. })
+        | Command::ReplaceMaterial(ReplaceMaterial { credential, .. })
+        | Command::RotateCredential(RotateCredential { credential })
+        | Command::DeleteRefresh(DeleteRefresh { credential }) => {
+            format!("{} {}", command.name(), credential.key)
+        }
         other => other.name().to_owned(),
     }
 }
@@ -107,9 +115,9 @@ pub(crate) fn apply_entry(
     match (mutant, &mut proposal.command) {
         (
             Some(Mutant::AcceptReplacedTicket),
-            Command::CommitMint {
+            Command::CommitMint(CommitMint {
                 credential, ticket, ..
-            },
+            }),
         ) => {
             let known = state.credentials.get(credential);
             if let Some(current) = known.and_then(|c| c.ticket()) {
@@ -118,11 +126,11 @@ pub(crate) fn apply_entry(
         }
         (
             Some(Mutant::NoAttemptCheck),
-            Command::GrantTicket {
+            Command::GrantTicket(GrantTicket {
                 credential,
                 expected_attempt,
                 ..
-            },
+            }),
         ) => {
             if let Some(known) = state.credentials.get(credential) {
                 *expected_attempt = known.attempt;
@@ -131,8 +139,11 @@ pub(crate) fn apply_entry(
         _ => {}
     }
     let (answer, mut touched) = apply(state, &proposal, entry.at);
-    if let (Some(Mutant::ReassignWithoutWaiting), Command::AssignShards { moves, .. }, Ok(_)) =
-        (mutant, &proposal.command, &answer.outcome)
+    if let (
+        Some(Mutant::ReassignWithoutWaiting),
+        Command::AssignShards(AssignShards { moves, .. }),
+        Ok(_),
+    ) = (mutant, &proposal.command, &answer.outcome)
     {
         let freed: Vec<_> = state
             .ticketed()
@@ -143,12 +154,12 @@ pub(crate) fn apply_entry(
             let proposal = Proposal {
                 by: None,
                 request: RequestId(ticket.0),
-                command: Command::AbandonTicket { credential, ticket },
+                command: Command::AbandonTicket(AbandonTicket { credential, ticket }),
             };
             touched.extend(apply(state, &proposal, entry.at).1);
         }
     }
-    if let (Some(Mutant::ForgetEarly), Command::MintEarly { credential, .. }) =
+    if let (Some(Mutant::ForgetEarly), Command::MintEarly(MintEarly { credential, .. })) =
         (mutant, &proposal.command)
         && let Some(known) = state.credentials.get_mut(credential)
         && let Some(refresh) = &mut Arc::make_mut(known).refresh
@@ -286,11 +297,13 @@ impl World {
         self.consensus.committed_at.push(self.now);
         self.consensus.history.push(after);
         match (command, &answer.outcome) {
-            (Command::RaiseFeatureLevel { level }, Ok(_)) => self.check_level(level),
-            (Command::RemoveReplica { replica }, Ok(_)) => self.removed(replica),
+            (Command::RaiseFeatureLevel(RaiseFeatureLevel { level }), Ok(_)) => {
+                self.check_level(level)
+            }
+            (Command::RemoveReplica(RemoveReplica { replica }), Ok(_)) => self.removed(replica),
             (
-                Command::Bootstrap { installation, .. }
-                | Command::RegisterReplica { installation, .. },
+                Command::Bootstrap(Bootstrap { installation, .. })
+                | Command::RegisterReplica(RegisterReplica { installation, .. }),
                 Ok(Done::Replica(replica)),
             ) => self.registered(*replica, installation),
             _ => {}

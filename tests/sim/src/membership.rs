@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal};
+use evermint_core::command::{Command, Proposal, RaiseFeatureLevel, RemoveReplica};
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::time::MonoMs;
 use evermint_protocol::membership::{Membership, Step, next_feature_level, next_step};
@@ -185,7 +185,10 @@ impl World {
             _ => next_feature_level(state.meta.feature_level, versions),
         };
         if let Some(level) = level.filter(|level| *level > state.meta.feature_level) {
-            self.command(slot, Command::RaiseFeatureLevel { level });
+            self.command(
+                slot,
+                Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),
+            );
         }
 
         let group = &mut self.consensus.group;
@@ -210,7 +213,7 @@ impl World {
             Some(Step::RemoveReplica(replica)) => {
                 self.coverage
                     .note("replicas replaced after the loss of a disk");
-                self.command(slot, Command::RemoveReplica { replica });
+                self.command(slot, Command::RemoveReplica(RemoveReplica { replica }));
             }
         }
     }
@@ -293,7 +296,10 @@ impl World {
             let may_leave =
                 state.replicas.len() > 1 && check_removal(leader, &voters, health, id).is_ok();
             if may_leave && !has_shards {
-                self.perform(vec![Command::RemoveReplica { replica: id }], 1);
+                self.perform(
+                    vec![Command::RemoveReplica(RemoveReplica { replica: id })],
+                    1,
+                );
             }
             return;
         }

@@ -4,7 +4,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, Proposal, Refusal};
+use evermint_core::command::{
+    Answer, AttachProvider, Bootstrap, Command, ConfigureRefresh, CreateProvider, CreateSandbox,
+    DeleteProvider, DeleteRefresh, DeleteRoute, DetachProvider, Proposal, Refusal, RegisterReplica,
+    ReplaceMaterial, RevokeProvider, RevokeRefresh, RevokeValue, RotateCredential, SetRoute,
+    UpdateProvider,
+};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::{
     CredentialId, CredentialKey, InstallationId, Name, ProviderId, ProviderType, RequestId,
@@ -47,7 +52,7 @@ impl World {
             self.replicas.push(replica);
         }
         self.consensus.history.push(Default::default());
-        let mut commands = vec![Command::Bootstrap {
+        let mut commands = vec![Command::Bootstrap(Bootstrap {
             settings: self.config.settings.clone(),
             data_key: DataKeyId(1),
             wrapped: WrappedKey {
@@ -58,7 +63,7 @@ impl World {
             installation: self.replicas[0].installation,
             peer_address: address(0),
             api_address: String::new(),
-        }];
+        })];
         for slot in 1..self.replicas.len() {
             commands.push(self.register(slot));
         }
@@ -71,13 +76,13 @@ impl World {
         for n in 0..self.config.sandboxes {
             let id = SandboxId(self.dice.id());
             self.readers.push(Reader::new(id));
-            commands.push(Command::CreateSandbox {
+            commands.push(Command::CreateSandbox(CreateSandbox {
                 id,
                 workspace: Workspace::default_workspace(),
                 name: name("s", n),
                 providers: self.ids.iter().map(|id| id.provider).collect(),
                 identity: None,
-            });
+            }));
         }
         commands.push(self.route());
         for command in commands {
@@ -106,15 +111,15 @@ impl World {
 
     /// Returns the command that registers a replica.
     pub(crate) fn register(&self, slot: usize) -> Command {
-        Command::RegisterReplica {
+        Command::RegisterReplica(RegisterReplica {
             installation: self.replicas[slot].installation,
             peer_address: address(slot),
             api_address: String::new(),
-        }
+        })
     }
 
     fn create(&self, index: usize) -> Command {
-        Command::CreateProvider {
+        Command::CreateProvider(CreateProvider {
             id: self.ids[index].provider,
             workspace: Workspace::default_workspace(),
             name: name("p", index),
@@ -122,7 +127,7 @@ impl World {
             config: BTreeMap::new(),
             credentials: BTreeMap::new(),
             refreshes: Default::default(),
-        }
+        })
     }
 
     /// Returns the command that configures a refresh with a new grant.
@@ -134,7 +139,7 @@ impl World {
         } else {
             BTreeMap::new()
         };
-        Command::ConfigureRefresh {
+        Command::ConfigureRefresh(ConfigureRefresh {
             credential: self.ids[index].clone(),
             config: RefreshConfig {
                 revoke_url: "https://issuer.example/revoke".to_owned(),
@@ -144,34 +149,34 @@ impl World {
             },
             material,
             expires_at: None,
-        }
+        })
     }
 
     fn route(&self) -> Command {
-        Command::SetRoute {
+        Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
             name: name("r", 0),
             provider: self.ids[0].provider,
             credential: None,
             model: "m".to_owned(),
             timeout_secs: 0,
-        }
+        })
     }
 
     fn attach(&self, sandbox: usize, index: usize) -> Command {
-        Command::AttachProvider {
+        Command::AttachProvider(AttachProvider {
             sandbox: self.readers[sandbox].sandbox,
             provider: self.ids[index].provider,
             expected_version: None,
-        }
+        })
     }
 
     fn detach(&self, sandbox: usize, index: usize) -> Command {
-        Command::DetachProvider {
+        Command::DetachProvider(DetachProvider {
             sandbox: self.readers[sandbox].sandbox,
             provider: self.ids[index].provider,
             expected_version: None,
-        }
+        })
     }
 
     /// Detaches a provider from a sandbox, and attaches it again.
@@ -188,8 +193,8 @@ impl World {
     pub(crate) fn delete_refresh(&mut self, credential: &CredentialId) -> Command {
         let credential = credential.clone();
         match self.whim.chance(500) {
-            true => Command::RevokeRefresh { credential },
-            false => Command::DeleteRefresh { credential },
+            true => Command::RevokeRefresh(RevokeRefresh { credential }),
+            false => Command::DeleteRefresh(DeleteRefresh { credential }),
         }
     }
 
@@ -198,20 +203,20 @@ impl World {
     pub(crate) fn rotate(&mut self, index: usize) -> Command {
         let credential = self.ids[index].clone();
         if self.whim.chance(300) {
-            return Command::ReplaceMaterial {
+            return Command::ReplaceMaterial(ReplaceMaterial {
                 credential,
                 material: BTreeMap::from([("client_secret".to_owned(), sealed("next".to_owned()))]),
                 material_ends: BTreeMap::new(),
-            };
+            });
         }
         let grace_ms = self.whim.range(0, 4_000);
         let lasts = self.config.credentials[index].strategy.has_lasting_grant();
         match !lasts && self.whim.chance(500) {
-            true => Command::RevokeValue {
+            true => Command::RevokeValue(RevokeValue {
                 credential,
                 grace_ms,
-            },
-            false => Command::RotateCredential { credential },
+            }),
+            false => Command::RotateCredential(RotateCredential { credential }),
         }
     }
 
@@ -221,13 +226,13 @@ impl World {
         let configure = self.configure(index);
         let commands = vec![
             self.delete_refresh(&credential),
-            Command::UpdateProvider {
+            Command::UpdateProvider(UpdateProvider {
                 id: credential.provider,
                 expected_version: None,
                 config: BTreeMap::new(),
                 credentials: BTreeMap::from([(credential.key, None)]),
                 expires_at: BTreeMap::new(),
-            },
+            }),
             configure,
         ];
         self.perform(commands, 10);
@@ -236,15 +241,15 @@ impl World {
     /// Deletes a provider and registers it again with a new identity.
     pub(crate) fn recreate(&mut self, index: usize) {
         let sandboxes = 0..self.readers.len();
-        let mut commands = vec![Command::DeleteRoute {
+        let mut commands = vec![Command::DeleteRoute(DeleteRoute {
             workspace: Workspace::default_workspace(),
             name: name("r", 0),
-        }];
+        })];
         commands.extend(sandboxes.clone().map(|s| self.detach(s, index)));
         let id = self.ids[index].provider;
         commands.push(match self.whim.chance(500) {
-            true => Command::RevokeProvider { id },
-            false => Command::DeleteProvider { id },
+            true => Command::RevokeProvider(RevokeProvider { id }),
+            false => Command::DeleteProvider(DeleteProvider { id }),
         });
         self.ids[index] = new_id(self.dice.id(), index);
         commands.push(self.create(index));

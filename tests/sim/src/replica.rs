@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use evermint_core::command::{Command, Proposal};
+use evermint_core::command::{Command, CorrectClock, Proposal};
 use evermint_core::id::{CredentialId, InstallationId, Position, RequestId, SessionId};
 use evermint_core::record::Key;
 use evermint_core::revocation::RevocationId;
@@ -184,7 +184,7 @@ impl World {
             let proposal = Proposal {
                 request: RequestId(self.dice.id()),
                 by: None,
-                command: Command::CorrectClock { ahead_ms },
+                command: Command::CorrectClock(CorrectClock { ahead_ms }),
             };
             self.append(slot, slot, proposal);
         }

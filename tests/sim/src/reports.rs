@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use evermint_core::bundle;
-use evermint_core::command::{Answer, Command, Done};
+use evermint_core::command::{
+    Answer, Command, DeleteProvider, DeleteRefresh, Done, MintEarly, RevokeProvider, RevokeRefresh,
+};
 use evermint_core::credential::{Early, NotEarly};
 use evermint_core::id::{CredentialId, Generation, RequestId};
 use evermint_core::state::State;
@@ -102,11 +104,11 @@ impl World {
 
     fn ask_early(&mut self, slot: Slot, id: &CredentialId, generation: Generation, early: Early) {
         let request = RequestId(self.dice.id());
-        let command = Command::MintEarly {
+        let command = Command::MintEarly(MintEarly {
             credential: id.clone(),
             generation,
             early,
-        };
+        });
         self.propose(slot, Who::Nobody, request, command);
     }
 
@@ -125,21 +127,23 @@ impl World {
         answer: &Answer,
     ) {
         let (credential, early) = match command {
-            Command::DeleteRefresh { credential } | Command::RevokeRefresh { credential }
+            Command::DeleteRefresh(DeleteRefresh { credential })
+            | Command::RevokeRefresh(RevokeRefresh { credential })
                 if answer.outcome.is_ok() =>
             {
                 self.last_early.remove(credential);
                 return;
             }
-            Command::DeleteProvider { id } | Command::RevokeProvider { id }
+            Command::DeleteProvider(DeleteProvider { id })
+            | Command::RevokeProvider(RevokeProvider { id })
                 if answer.outcome.is_ok() =>
             {
                 self.last_early.retain(|of, _| of.provider != *id);
                 return;
             }
-            Command::MintEarly {
+            Command::MintEarly(MintEarly {
                 credential, early, ..
-            } => (credential, early),
+            }) => (credential, early),
             _ => return,
         };
         if answer.outcome != Ok(Done::Changed(true)) {

@@ -303,7 +303,7 @@ impl World {
                 (Some(was), Stage::Open(work))
                     if was.awaits.is_some()
                         && work.awaits.is_none()
-                        && matches!(command, Command::CommitMint { .. }) =>
+                        && matches!(command, Command::CommitMint(_)) =>
                 {
                     self.coverage.note("late answers that are revoked");
                 }
@@ -323,7 +323,7 @@ impl World {
                 _ => {}
             }
         }
-        if matches!(command, Command::ClaimRevocation { .. }) && answer.outcome.is_err() {
+        if matches!(command, Command::ClaimRevocation(_)) && answer.outcome.is_err() {
             self.coverage.note("claims refused");
         }
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command};
+use evermint_core::command::{Answer, Command, GrantTicket};
 use evermint_core::credential::Phase;
 use evermint_core::id::{CredentialId, RequestId, TicketId};
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
@@ -159,17 +159,17 @@ impl World {
         match action {
             Action::Propose(mut command) => {
                 // `apply` refuses a budget above the settings, so the mutant reports a smaller one.
-                if let Command::GrantTicket { budget_ms, .. } = &mut command
+                if let Command::GrantTicket(GrantTicket { budget_ms, .. }) = &mut command
                     && self.mutant == Some(Mutant::SkipDeadline)
                 {
                     *budget_ms = 0;
                 }
                 let step = match &command {
-                    Command::GrantTicket { .. } => Some(Step::Asked),
-                    Command::CommitMint { .. } => Some(Step::Recorded),
+                    Command::GrantTicket(_) => Some(Step::Asked),
+                    Command::CommitMint(_) => Some(Step::Recorded),
                     _ => None,
                 };
-                if let Command::GrantTicket { ticket, .. } = &command {
+                if let Command::GrantTicket(GrantTicket { ticket, .. }) = &command {
                     self.asked.entry(*ticket).or_insert(self.now);
                 }
                 let request = RequestId(self.dice.id());
@@ -562,7 +562,7 @@ impl World {
         let Ok(answer) = answer else {
             return;
         };
-        if matches!(command, Command::CommitMint { .. }) && answer.outcome.is_ok() {
+        if matches!(command, Command::CommitMint(_)) && answer.outcome.is_ok() {
             self.reach_step(slot, Step::Committed);
         }
         if Self::is_granted(answer) && self.position(slot) < answer.position {

@@ -9,13 +9,15 @@ use crate::admission::{
     Admission, Authority, AuthorityChange, AuthorityStep, BadJoinToken, JOIN_TOKEN_LIFETIME_MAX,
     JOIN_TOKENS_MAX, JoinToken, JoinTokenId,
 };
-use crate::command::{Done, Outcome, Refusal};
-use crate::id::{InstallationId, Position};
+use crate::command::{
+    AddAuthority, AdmitReplica, AdvanceAuthority, CreateJoinToken, Done, Outcome, Refusal,
+    ReplaceAuthority,
+};
 use crate::record::Key;
-use crate::secret::Sealed;
 
 impl Tx<'_> {
-    pub(super) fn add_authority(&mut self, certificate: &[u8], key: &Sealed) -> Outcome {
+    pub(super) fn add_authority(&mut self, command: &AddAuthority) -> Outcome {
+        let AddAuthority { certificate, key } = command;
         if self.state.authority.is_some() {
             return Err(Refusal::AuthorityExists);
         }
@@ -31,7 +33,8 @@ impl Tx<'_> {
     }
 
     /// Begins the change to another CA. Open join tokens name the old one, so they are deleted.
-    pub(super) fn replace_authority(&mut self, certificate: &[u8], key: &Sealed) -> Outcome {
+    pub(super) fn replace_authority(&mut self, command: &ReplaceAuthority) -> Outcome {
+        let ReplaceAuthority { certificate, key } = command;
         let authority = self.settled_authority()?;
         self.put_authority(
             authority,
@@ -49,7 +52,8 @@ impl Tx<'_> {
     }
 
     /// Does the next step of the change to another CA. `position` is that of the step before.
-    pub(super) fn advance_authority(&mut self, position: Position) -> Outcome {
+    pub(super) fn advance_authority(&mut self, command: &AdvanceAuthority) -> Outcome {
+        let position = command.position;
         let authority = self.state.authority.as_deref().cloned();
         let mut authority = authority.ok_or(Refusal::NoAuthority)?;
         let change = authority.change.take();
@@ -97,7 +101,8 @@ impl Tx<'_> {
     }
 
     /// Also removes expired tokens.
-    pub(super) fn create_join_token(&mut self, id: JoinTokenId, lifetime_ms: u64) -> Outcome {
+    pub(super) fn create_join_token(&mut self, command: &CreateJoinToken) -> Outcome {
+        let CreateJoinToken { id, lifetime_ms } = *command;
         self.settled_authority()?;
         let tokens = &self.state.join_tokens;
         if tokens.contains_key(&id) {
@@ -125,13 +130,14 @@ impl Tx<'_> {
     }
 
     /// A replica that has used a token may repeat the request until the expiry, unless it was removed.
-    pub(super) fn admit_replica(
-        &mut self,
-        id: JoinTokenId,
-        installation: InstallationId,
-        key: [u8; 32],
-        (peer_address, api_address): (&str, &str),
-    ) -> Outcome {
+    pub(super) fn admit_replica(&mut self, command: &AdmitReplica) -> Outcome {
+        let AdmitReplica {
+            token: id,
+            installation,
+            key,
+            ref peer_address,
+            ref api_address,
+        } = *command;
         let bad = |why| Err(Refusal::BadJoinToken(why));
         let Some(token) = self.state.join_tokens.get(&id).cloned() else {
             return bad(BadJoinToken::Unknown);
@@ -145,7 +151,7 @@ impl Tx<'_> {
                 return bad(BadJoinToken::Used);
             }
         }
-        let done = self.register_replica(installation, peer_address, api_address)?;
+        let done = self.put_replica(installation, peer_address, api_address)?;
         if let (None, Done::Replica(replica)) = (token.used, &done) {
             let used = Some(Admission {
                 installation,

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use super::Tx;
 use crate::audit::{AuditEvent, AuditRecord, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail};
-use crate::command::{Access, Done, Kind, Outcome, Refusal};
-use crate::id::SandboxId;
+use crate::command::{Access, Done, Kind, Outcome, RecordAccess, RecordRefusals, Refusal};
 use crate::record::Key;
 
 /// Maximum number of records that one command removes, to limit its duration.
 const DROPS_MAX: usize = 64;
 
 impl Tx<'_> {
-    pub(super) fn record_refusals(&mut self, calls: &[(Origin, RefusedCalls)]) -> Outcome {
+    pub(super) fn record_refusals(&mut self, command: &RecordRefusals) -> Outcome {
+        let calls = &command.calls;
         if calls.len() > REFUSED_MAX {
             return Err(Refusal::TooMany {
                 what: "kinds of refused calls".to_owned(),
@@ -34,7 +34,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    pub(super) fn record_access(&mut self, sandbox: SandboxId, access: Access) -> Outcome {
+    pub(super) fn record_access(&mut self, command: &RecordAccess) -> Outcome {
+        let RecordAccess { sandbox, access } = *command;
         let sandbox = self.state.sandboxes.get(&sandbox).cloned();
         let sandbox = sandbox.ok_or(Refusal::NotFound(Kind::Sandbox))?;
         let name = match access {

@@ -5,19 +5,20 @@ use std::time::Duration;
 
 use super::provider::check_count;
 use super::{Tx, changed};
-use crate::client::{Client, ClientConfig, ClientSecret, Login, limit};
-use crate::command::{Done, Kind, Outcome, Refusal};
-use crate::id::{ClientId, CredentialId, Name, Workspace};
+use crate::client::{Client, ClientSecret, Login, limit};
+use crate::command::{
+    CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
+};
 use crate::record::Key;
 
 impl Tx<'_> {
-    pub(super) fn create_client(
-        &mut self,
-        id: ClientId,
-        workspace: &Workspace,
-        name: &Name,
-        config: &ClientConfig,
-    ) -> Outcome {
+    pub(super) fn create_client(&mut self, command: &CreateClient) -> Outcome {
+        let CreateClient {
+            id,
+            ref workspace,
+            ref name,
+            ref config,
+        } = *command;
         let is_taken = self.state.client_named(workspace, name).is_some();
         if is_taken || self.state.clients.contains_key(&id) {
             return Err(Refusal::AlreadyExists(Kind::Client));
@@ -49,12 +50,12 @@ impl Tx<'_> {
     }
 
     /// Adds a secret. The one before it stays valid for `keep_old_ms`, older ones end now.
-    pub(super) fn rotate_client_secret(
-        &mut self,
-        id: ClientId,
-        secret: ClientSecret,
-        keep_old_ms: u64,
-    ) -> Outcome {
+    pub(super) fn rotate_client_secret(&mut self, command: &RotateClientSecret) -> Outcome {
+        let RotateClientSecret {
+            id,
+            secret,
+            keep_old_ms,
+        } = *command;
         let client = self.state.clients.get(&id);
         let mut client = client
             .ok_or(Refusal::NotFound(Kind::Client))?
@@ -80,7 +81,8 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    pub(super) fn delete_client(&mut self, id: ClientId) -> Outcome {
+    pub(super) fn delete_client(&mut self, command: &DeleteClient) -> Outcome {
+        let id = command.id;
         let Some(client) = self.state.clients.remove(&id) else {
             return changed(false);
         };
@@ -91,11 +93,11 @@ impl Tx<'_> {
     }
 
     /// An operator read a live token, or a response that can contain a refresh token.
-    pub(super) fn record_token_read(
-        &mut self,
-        credential: &CredentialId,
-        is_response: bool,
-    ) -> Outcome {
+    pub(super) fn record_token_read(&mut self, command: &RecordTokenRead) -> Outcome {
+        let RecordTokenRead {
+            ref credential,
+            is_response,
+        } = *command;
         let provider = self.provider(credential.provider)?;
         let object = format!(
             "{}/{} {}",

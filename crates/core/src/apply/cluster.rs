@@ -1,25 +1,28 @@
 //! Bootstrap, members and the assignment of shards.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Tx, changed};
-use crate::command::{Done, Kind, Outcome, Refusal};
-use crate::id::{InstallationId, ReplicaId, SessionId, ShardEpoch, ShardId};
+use crate::command::{
+    AssignShards, Bootstrap, ChangeSettings, ChooseVoters, CorrectClock, Done, Kind, Outcome,
+    RaiseFeatureLevel, Refusal, RegisterReplica, RemoveReplica,
+};
+use crate::id::{InstallationId, ReplicaId, ShardEpoch};
 use crate::placement::Assignment;
 use crate::record::Key;
-use crate::secret::{DataKeyId, WrappedKey};
-use crate::settings::Settings;
 use crate::state::Replica;
 use crate::time::UnixMs;
 
 impl Tx<'_> {
-    pub(super) fn bootstrap(
-        &mut self,
-        settings: &Settings,
-        (data_key, wrapped): (DataKeyId, &WrappedKey),
-        (installation, peer_address, api_address): (InstallationId, &str, &str),
-    ) -> Outcome {
+    pub(super) fn bootstrap(&mut self, command: &Bootstrap) -> Outcome {
+        let Bootstrap {
+            ref settings,
+            data_key,
+            ref wrapped,
+            installation,
+            ref peer_address,
+            ref api_address,
+        } = *command;
         if self.state.meta.settings.is_some() {
             return Err(Refusal::AlreadyBootstrapped);
         }
@@ -32,25 +35,25 @@ impl Tx<'_> {
             .insert(data_key, Arc::new(wrapped.clone()));
         self.touched.insert(Key::DataKey(data_key));
         self.audit_change("bootstrap", installation);
-        self.register_replica(installation, peer_address, api_address)
+        self.put_replica(installation, peer_address, api_address)
     }
 
     /// If the cluster has a CA, only known replicas may register without a join token.
-    pub(super) fn announce_replica(
-        &mut self,
-        installation: InstallationId,
-        peer_address: &str,
-        api_address: &str,
-    ) -> Outcome {
+    pub(super) fn register_replica(&mut self, command: &RegisterReplica) -> Outcome {
+        let RegisterReplica {
+            installation,
+            ref peer_address,
+            ref api_address,
+        } = *command;
         let mut replicas = self.state.replicas.values();
         let is_known = replicas.any(|r| r.installation == installation);
         if self.state.authority.is_some() && !is_known {
             return Err(Refusal::JoinTokenNeeded);
         }
-        self.register_replica(installation, peer_address, api_address)
+        self.put_replica(installation, peer_address, api_address)
     }
 
-    pub(super) fn register_replica(
+    pub(super) fn put_replica(
         &mut self,
         installation: InstallationId,
         peer_address: &str,
@@ -94,7 +97,8 @@ impl Tx<'_> {
     }
 
     /// A ticket that is out keeps its time.
-    pub(super) fn change_settings(&mut self, changes: &BTreeMap<String, u64>) -> Outcome {
+    pub(super) fn change_settings(&mut self, command: &ChangeSettings) -> Outcome {
+        let changes = &command.changes;
         let old = self.settings();
         let new = old
             .changed(changes)
@@ -111,7 +115,8 @@ impl Tx<'_> {
     }
 
     /// The caller of `apply` has checked that this build knows the level.
-    pub(super) fn raise_feature_level(&mut self, level: u32) -> Outcome {
+    pub(super) fn raise_feature_level(&mut self, command: &RaiseFeatureLevel) -> Outcome {
+        let level = command.level;
         let is_higher = level > self.state.meta.feature_level;
         if is_higher {
             self.state.meta.feature_level = level;
@@ -121,7 +126,8 @@ impl Tx<'_> {
     }
 
     /// The cluster clock and lifetimes do not change. Dates from operators move with the correction.
-    pub(super) fn correct_clock(&mut self, ahead_ms: u64) -> Outcome {
+    pub(super) fn correct_clock(&mut self, command: &CorrectClock) -> Outcome {
+        let ahead_ms = command.ahead_ms;
         let before_ms = std::mem::replace(&mut self.state.meta.clock_ahead_ms, ahead_ms);
         if before_ms == ahead_ms {
             return changed(false);
@@ -151,7 +157,8 @@ impl Tx<'_> {
     }
 
     /// The replica's tickets stay until the leader expires them.
-    pub(super) fn remove_replica(&mut self, replica: ReplicaId) -> Outcome {
+    pub(super) fn remove_replica(&mut self, command: &RemoveReplica) -> Outcome {
+        let replica = command.replica;
         let removed = self.state.replicas.remove(&replica).is_some();
         if removed {
             self.state.meta.voters.remove(&replica);
@@ -161,7 +168,8 @@ impl Tx<'_> {
         changed(removed)
     }
 
-    pub(super) fn choose_voters(&mut self, voters: &BTreeSet<ReplicaId>) -> Outcome {
+    pub(super) fn choose_voters(&mut self, command: &ChooseVoters) -> Outcome {
+        let voters = &command.voters;
         let replicas = &self.state.replicas;
         if !voters.iter().all(|id| replicas.contains_key(id)) {
             return Err(Refusal::NotFound(Kind::Replica));
@@ -178,11 +186,11 @@ impl Tx<'_> {
 
     /// Applies all moves or none. A ticket of the previous owner stays valid until it is settled or expires;
     /// the new owner gets no ticket before (G1, G2).
-    pub(super) fn assign_shards(
-        &mut self,
-        based_on: u64,
-        moves: &[(ShardId, ReplicaId, SessionId)],
-    ) -> Outcome {
+    pub(super) fn assign_shards(&mut self, command: &AssignShards) -> Outcome {
+        let AssignShards {
+            based_on,
+            ref moves,
+        } = *command;
         let current = self.state.meta.placement_version;
         if based_on != current {
             return Err(Refusal::PlacementChanged(current));

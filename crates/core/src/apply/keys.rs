@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::Tx;
 use crate::admission::AuthorityStep;
-use crate::command::{Done, Outcome, Refusal};
+use crate::command::{AddDataKey, Done, Outcome, Refusal, Reseal, RewrapDataKeys};
 use crate::keys::{self, DATA_KEYS_MAX, Place, RESEAL_MAX, Resealed, Rewrapped};
 use crate::record::Key;
 use crate::revocation::{Revocation, RevocationId, Stage, Work};
@@ -17,7 +17,8 @@ use crate::secret::{DataKeyId, Sealed, WrappedKey};
 impl Tx<'_> {
     /// The key must be the next one and have the same KEK as the newest key. So every replica that can
     /// open existing values can also open new ones.
-    pub(super) fn add_data_key(&mut self, id: DataKeyId, wrapped: &WrappedKey) -> Outcome {
+    pub(super) fn add_data_key(&mut self, command: &AddDataKey) -> Outcome {
+        let AddDataKey { id, ref wrapped } = *command;
         let (newest, under) = keys::newest(self.state).ok_or(Refusal::KeysChanged)?;
         if newest.0.checked_add(1) != Some(id.0) || wrapped.kek != under.kek {
             return Err(Refusal::KeysChanged);
@@ -34,7 +35,8 @@ impl Tx<'_> {
     }
 
     /// Replaces all wrappings or none. The logs must then be purged, because they contain the old ones.
-    pub(super) fn rewrap_data_keys(&mut self, joined: u64, keys: &[Rewrapped]) -> Outcome {
+    pub(super) fn rewrap_data_keys(&mut self, command: &RewrapDataKeys) -> Outcome {
+        let RewrapDataKeys { joined, ref keys } = *command;
         let stands = |rewrapped: &Rewrapped| {
             let is = self.state.data_keys.get(&rewrapped.key);
             is.is_some_and(|is| is.nonce == rewrapped.from)
@@ -53,7 +55,8 @@ impl Tx<'_> {
     }
 
     /// Replaces each value separately and skips those that have changed.
-    pub(super) fn reseal(&mut self, items: &[Resealed]) -> Outcome {
+    pub(super) fn reseal(&mut self, command: &Reseal) -> Outcome {
+        let items = &command.items;
         if items.len() > RESEAL_MAX {
             return Err(Refusal::TooMany {
                 what: "secrets".to_owned(),

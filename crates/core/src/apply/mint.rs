@@ -16,17 +16,16 @@ use std::time::Duration;
 
 use super::Tx;
 use crate::audit::{AuditEvent, MintEnd};
-use crate::command::{Done, Outcome, Refusal};
+use crate::command::{
+    AbandonTicket, CommitMint, Done, ExpireTicket, FailMint, GrantTicket, Outcome, Refusal,
+};
 use crate::credential::{
     Credential, Doubt, Health, LostMint, Phase, Reason, Refresh, Settled, Ticket, TicketEnd, Value,
     Verdict,
 };
-use crate::id::{
-    Attempt, AuthorizationEpoch, CredentialId, Generation, ReplicaId, SessionId, ShardEpoch,
-    TicketId,
-};
+use crate::id::{CredentialId, TicketId};
 use crate::material_expiry;
-use crate::mint::{Failure, FailureClass, SealedMint};
+use crate::mint::{Failure, FailureClass};
 use crate::refresh::{self, Served};
 use crate::settings::Settings;
 use crate::strategy::ReplayPolicy;
@@ -35,24 +34,12 @@ use crate::time::{UnixMs, millis};
 /// The number of failures in a row that all have an audit record.
 const FAILURES_RECORDED: u32 = 8;
 
-/// A request for a ticket, with the owner's view of the credential.
-pub(super) struct Claim {
-    pub(super) ticket: TicketId,
-    pub(super) owner: ReplicaId,
-    pub(super) session: SessionId,
-    pub(super) shard_epoch: ShardEpoch,
-    pub(super) epoch: AuthorizationEpoch,
-    pub(super) generation: Generation,
-    pub(super) attempt: Attempt,
-    pub(super) reason: Reason,
-    pub(super) budget_ms: u64,
-}
-
 impl Tx<'_> {
-    pub(super) fn grant_ticket(&mut self, id: &CredentialId, claim: &Claim) -> Outcome {
+    pub(super) fn grant_ticket(&mut self, command: &GrantTicket) -> Outcome {
+        let id = &command.credential;
         let mut credential = self.credential(id)?;
         if let Some(ticket) = credential.ticket()
-            && ticket.id == claim.ticket
+            && ticket.id == command.ticket
         {
             return Ok(Done::Granted {
                 attempt: ticket.attempt,
@@ -61,7 +48,7 @@ impl Tx<'_> {
         let settings = self.settings();
         let granted_at = self.stamp.at;
         let owns = self.state.shards.get(&credential.shard).is_some_and(|a| {
-            (a.replica, a.session, a.epoch) == (claim.owner, claim.session, claim.shard_epoch)
+            (a.replica, a.session, a.epoch) == (command.owner, command.session, command.shard_epoch)
         });
         // The grace period of the issuer may have ended since the beginning of the doubt.
         let wait_until = match (&credential.phase, &credential.refresh) {
@@ -78,16 +65,18 @@ impl Tx<'_> {
         if !owns {
             return Err(Refusal::NotOwner);
         }
-        if refresh.epoch != claim.epoch {
+        if refresh.epoch != command.epoch {
             return Err(Refusal::EpochMismatch);
         }
-        if (credential.generation, credential.attempt) != (claim.generation, claim.attempt) {
+        if (credential.generation, credential.attempt)
+            != (command.expected_generation, command.expected_attempt)
+        {
             return Err(Refusal::Stale {
                 generation: credential.generation,
                 attempt: credential.attempt,
             });
         }
-        if claim.budget_ms > millis(settings.mint_budget()) {
+        if command.budget_ms > millis(settings.mint_budget()) {
             return Err(Refusal::SettingsChanged);
         }
         match &credential.phase {
@@ -110,13 +99,13 @@ impl Tx<'_> {
         refresh.due_reason = Reason::Retry;
         credential.attempt = credential.attempt.next();
         credential.phase = Phase::Ticketed(Ticket {
-            id: claim.ticket,
+            id: command.ticket,
             attempt: credential.attempt,
-            owner: claim.owner,
-            session: claim.session,
-            shard_epoch: claim.shard_epoch,
-            epoch: claim.epoch,
-            reason: claim.reason,
+            owner: command.owner,
+            session: command.session,
+            shard_epoch: command.shard_epoch,
+            epoch: command.epoch,
+            reason: command.reason,
             granted_at,
             ttl_ms: settings.ticket_ttl_ms,
         });
@@ -125,12 +114,12 @@ impl Tx<'_> {
         Ok(Done::Granted { attempt })
     }
 
-    pub(super) fn commit_mint(
-        &mut self,
-        id: &CredentialId,
-        ticket: TicketId,
-        mint: &SealedMint,
-    ) -> Outcome {
+    pub(super) fn commit_mint(&mut self, command: &CommitMint) -> Outcome {
+        let CommitMint {
+            credential: ref id,
+            ticket,
+            ref mint,
+        } = *command;
         if self.revoke_late(id, ticket, Some(mint)) && !self.state.credentials.contains_key(id) {
             return Err(Refusal::Voided);
         }
@@ -191,12 +180,12 @@ impl Tx<'_> {
         Ok(Done::Committed(generation))
     }
 
-    pub(super) fn fail_mint(
-        &mut self,
-        id: &CredentialId,
-        ticket: TicketId,
-        failure: &Failure,
-    ) -> Outcome {
+    pub(super) fn fail_mint(&mut self, command: &FailMint) -> Outcome {
+        let FailMint {
+            credential: ref id,
+            ticket,
+            ref failure,
+        } = *command;
         self.revoke_late(id, ticket, None);
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {
@@ -243,7 +232,11 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
-    pub(super) fn expire_ticket(&mut self, id: &CredentialId, ticket: TicketId) -> Outcome {
+    pub(super) fn expire_ticket(&mut self, command: &ExpireTicket) -> Outcome {
+        let ExpireTicket {
+            credential: ref id,
+            ticket,
+        } = *command;
         let mut credential = self.credential(id)?;
         if settled_before(&credential, ticket).is_some() {
             return Ok(Done::Settled);
@@ -261,7 +254,11 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
-    pub(super) fn abandon_ticket(&mut self, id: &CredentialId, ticket: TicketId) -> Outcome {
+    pub(super) fn abandon_ticket(&mut self, command: &AbandonTicket) -> Outcome {
+        let AbandonTicket {
+            credential: ref id,
+            ticket,
+        } = *command;
         self.revoke_late(id, ticket, None);
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {

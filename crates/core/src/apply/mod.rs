@@ -29,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::audit::Origin;
-use crate::command::{Answer, Command, Done, Outcome, Proposal, Refusal, ValueEnd};
+use crate::command::{Answer, Command, Done, Outcome, Proposal, Refusal};
 use crate::credential::{Credential, Value};
 use crate::id::{CredentialId, Position, ProviderId, RequestId};
 use crate::provider::{Provider, Sandbox};
@@ -94,18 +94,18 @@ fn apply_by(
 fn is_idempotent(command: &Command) -> bool {
     matches!(
         command,
-        Command::GrantTicket { .. }
-            | Command::CommitMint { .. }
-            | Command::FailMint { .. }
-            | Command::ExpireTicket { .. }
-            | Command::AbandonTicket { .. }
-            | Command::MintEarly { .. }
-            | Command::AssignShards { .. }
-            | Command::RegisterReplica { .. }
-            | Command::AdmitReplica { .. }
-            | Command::Reseal { .. }
-            | Command::RaiseFeatureLevel { .. }
-            | Command::CorrectClock { .. }
+        Command::GrantTicket(_)
+            | Command::CommitMint(_)
+            | Command::FailMint(_)
+            | Command::ExpireTicket(_)
+            | Command::AbandonTicket(_)
+            | Command::MintEarly(_)
+            | Command::AssignShards(_)
+            | Command::RegisterReplica(_)
+            | Command::AdmitReplica(_)
+            | Command::Reseal(_)
+            | Command::RaiseFeatureLevel(_)
+            | Command::CorrectClock(_)
     )
 }
 
@@ -119,233 +119,65 @@ struct Tx<'a> {
 
 impl Tx<'_> {
     fn execute(&mut self, command: &Command) -> Outcome {
-        if self.state.meta.settings.is_none() && !matches!(command, Command::Bootstrap { .. }) {
+        if self.state.meta.settings.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NotBootstrapped);
         }
         match command {
-            Command::Bootstrap {
-                settings,
-                data_key,
-                wrapped,
-                installation,
-                peer_address,
-                api_address,
-            } => self.bootstrap(
-                settings,
-                (*data_key, wrapped),
-                (*installation, peer_address, api_address),
-            ),
-            Command::RegisterReplica {
-                installation,
-                peer_address,
-                api_address,
-            } => self.announce_replica(*installation, peer_address, api_address),
-            Command::ChangeSettings { changes } => self.change_settings(changes),
-            Command::RemoveReplica { replica } => self.remove_replica(*replica),
-            Command::AssignShards { based_on, moves } => self.assign_shards(*based_on, moves),
-
-            Command::CreateProvider {
-                id,
-                workspace,
-                name,
-                kind,
-                config,
-                credentials,
-                refreshes,
-            } => self.create_provider(
-                *id,
-                (workspace, name, kind),
-                config,
-                (credentials, refreshes),
-            ),
-            Command::UpdateProvider {
-                id,
-                expected_version,
-                config,
-                credentials,
-                expires_at,
-            } => self.update_provider(*id, *expected_version, config, credentials, expires_at),
-            Command::DeleteProvider { id } => self.delete_provider(*id),
-
-            Command::ImportProfiles { scope, profiles } => self.import_profiles(scope, profiles),
-            Command::UpdateProfile {
-                scope,
-                profile,
-                expected_version,
-            } => self.update_profile(scope, profile, *expected_version),
-            Command::DeleteProfile { scope, id } => self.delete_profile(scope, id),
-
-            Command::ConfigureRefresh {
-                credential,
-                config,
-                material,
-                expires_at,
-            } => {
-                let expires_at = expires_at.map(ValueEnd::time);
-                self.configure_refresh(credential, config, material, expires_at)
-            }
-            Command::ReplaceMaterial {
-                credential,
-                material,
-                material_ends,
-            } => self.replace_material(credential, material, material_ends),
-            Command::RotateCredential { credential } => self.rotate_credential(credential),
-            Command::MintEarly {
-                credential,
-                generation,
-                early,
-            } => self.mint_early(credential, *generation, *early),
-            Command::DeleteRefresh { credential } => self.delete_refresh(credential),
-
-            Command::SetRoute {
-                workspace,
-                name,
-                provider,
-                credential,
-                model,
-                timeout_secs,
-            } => self.set_route(
-                workspace,
-                name,
-                *provider,
-                credential.as_ref(),
-                model,
-                *timeout_secs,
-            ),
-            Command::DeleteRoute { workspace, name } => self.delete_route(workspace, name),
-
-            Command::CreateSandbox {
-                id,
-                workspace,
-                name,
-                providers,
-                identity,
-            } => self.create_sandbox(*id, workspace, name, providers, identity.as_ref()),
-            Command::DeleteSandbox { id } => self.delete_sandbox(*id),
-            Command::AttachProvider {
-                sandbox,
-                provider,
-                expected_version,
-            } => self.attach_provider(*sandbox, *provider, *expected_version),
-            Command::DetachProvider {
-                sandbox,
-                provider,
-                expected_version,
-            } => self.detach_provider(*sandbox, *provider, *expected_version),
-
-            Command::GrantTicket {
-                credential,
-                ticket,
-                owner,
-                session,
-                shard_epoch,
-                epoch,
-                expected_generation,
-                expected_attempt,
-                reason,
-                budget_ms,
-            } => self.grant_ticket(
-                credential,
-                &mint::Claim {
-                    ticket: *ticket,
-                    owner: *owner,
-                    session: *session,
-                    shard_epoch: *shard_epoch,
-                    epoch: *epoch,
-                    generation: *expected_generation,
-                    attempt: *expected_attempt,
-                    reason: *reason,
-                    budget_ms: *budget_ms,
-                },
-            ),
-            Command::CommitMint {
-                credential,
-                ticket,
-                mint,
-            } => self.commit_mint(credential, *ticket, mint),
-            Command::FailMint {
-                credential,
-                ticket,
-                failure,
-            } => self.fail_mint(credential, *ticket, failure),
-            Command::ExpireTicket { credential, ticket } => self.expire_ticket(credential, *ticket),
-            Command::AbandonTicket { credential, ticket } => {
-                self.abandon_ticket(credential, *ticket)
-            }
-
-            Command::AddSigningKey {
-                id,
-                replaces,
-                public,
-                private,
-                revoke,
-            } => self.add_signing_key(*id, *replaces, (public, private), *revoke),
-            Command::RevokeSandboxTokens { id } => self.revoke_sandbox_tokens(*id),
-
-            Command::AddAuthority { certificate, key } => self.add_authority(certificate, key),
-            Command::CreateJoinToken { id, lifetime_ms } => {
-                self.create_join_token(*id, *lifetime_ms)
-            }
-            Command::AdmitReplica {
-                token,
-                installation,
-                key,
-                peer_address,
-                api_address,
-            } => self.admit_replica(*token, *installation, *key, (peer_address, api_address)),
-
-            Command::RevokeProvider { id } => self.revoke_provider(*id),
-            Command::RevokeRefresh { credential } => self.revoke_refresh(credential),
-            Command::RevokeValue {
-                credential,
-                grace_ms,
-            } => self.revoke_value(credential, *grace_ms),
-            Command::ClaimRevocation {
-                revocation,
-                owner,
-                session,
-                shard_epoch,
-                expected_tries,
-            } => self.claim_revocation(revocation, *owner, *session, *shard_epoch, *expected_tries),
-            Command::SettleRevocation {
-                revocation,
-                tries,
-                failure,
-            } => self.settle_revocation(revocation, *tries, failure.as_ref()),
-
-            Command::AddDataKey { id, wrapped } => self.add_data_key(*id, wrapped),
-            Command::RewrapDataKeys { joined, keys } => self.rewrap_data_keys(*joined, keys),
-            Command::Reseal { items } => self.reseal(items),
-            Command::RecordRefusals { calls } => self.record_refusals(calls),
-            Command::RecordAccess { sandbox, access } => self.record_access(*sandbox, *access),
-            Command::RaiseFeatureLevel { level } => self.raise_feature_level(*level),
-
-            Command::CreateClient {
-                id,
-                workspace,
-                name,
-                config,
-            } => self.create_client(*id, workspace, name, config),
-            Command::RotateClientSecret {
-                id,
-                secret,
-                keep_old_ms,
-            } => self.rotate_client_secret(*id, *secret, *keep_old_ms),
-            Command::DeleteClient { id } => self.delete_client(*id),
-            Command::RecordTokenRead {
-                credential,
-                is_response,
-            } => self.record_token_read(credential, *is_response),
-            Command::CorrectClock { ahead_ms } => self.correct_clock(*ahead_ms),
-            Command::ChooseVoters { voters } => self.choose_voters(voters),
-            Command::ReplaceAuthority { certificate, key } => {
-                self.replace_authority(certificate, key)
-            }
-            Command::AdvanceAuthority { position } => self.advance_authority(*position),
-            Command::RecordRenewal { sandbox, renewal } => self.record_renewal(*sandbox, renewal),
+            Command::Bootstrap(c) => self.bootstrap(c),
+            Command::RegisterReplica(c) => self.register_replica(c),
+            Command::ChangeSettings(c) => self.change_settings(c),
+            Command::RemoveReplica(c) => self.remove_replica(c),
+            Command::AssignShards(c) => self.assign_shards(c),
+            Command::CreateProvider(c) => self.create_provider(c),
+            Command::UpdateProvider(c) => self.update_provider(c),
+            Command::DeleteProvider(c) => self.delete_provider(c),
+            Command::ImportProfiles(c) => self.import_profiles(c),
+            Command::UpdateProfile(c) => self.update_profile(c),
+            Command::DeleteProfile(c) => self.delete_profile(c),
+            Command::ConfigureRefresh(c) => self.configure_refresh(c),
+            Command::ReplaceMaterial(c) => self.replace_material(c),
+            Command::RotateCredential(c) => self.rotate_credential(c),
+            Command::DeleteRefresh(c) => self.delete_refresh(c),
+            Command::SetRoute(c) => self.set_route(c),
+            Command::DeleteRoute(c) => self.delete_route(c),
+            Command::CreateSandbox(c) => self.create_sandbox(c),
+            Command::DeleteSandbox(c) => self.delete_sandbox(c),
+            Command::AttachProvider(c) => self.attach_provider(c),
+            Command::DetachProvider(c) => self.detach_provider(c),
+            Command::GrantTicket(c) => self.grant_ticket(c),
+            Command::CommitMint(c) => self.commit_mint(c),
+            Command::FailMint(c) => self.fail_mint(c),
+            Command::ExpireTicket(c) => self.expire_ticket(c),
+            Command::AbandonTicket(c) => self.abandon_ticket(c),
+            Command::AddSigningKey(c) => self.add_signing_key(c),
+            Command::RevokeSandboxTokens(c) => self.revoke_sandbox_tokens(c),
+            Command::MintEarly(c) => self.mint_early(c),
+            Command::AddAuthority(c) => self.add_authority(c),
+            Command::CreateJoinToken(c) => self.create_join_token(c),
+            Command::AdmitReplica(c) => self.admit_replica(c),
+            Command::RevokeProvider(c) => self.revoke_provider(c),
+            Command::RevokeRefresh(c) => self.revoke_refresh(c),
+            Command::RevokeValue(c) => self.revoke_value(c),
+            Command::ClaimRevocation(c) => self.claim_revocation(c),
+            Command::SettleRevocation(c) => self.settle_revocation(c),
+            Command::AddDataKey(c) => self.add_data_key(c),
+            Command::RewrapDataKeys(c) => self.rewrap_data_keys(c),
+            Command::Reseal(c) => self.reseal(c),
+            Command::RecordRefusals(c) => self.record_refusals(c),
+            Command::RecordAccess(c) => self.record_access(c),
+            Command::RaiseFeatureLevel(c) => self.raise_feature_level(c),
+            Command::CreateClient(c) => self.create_client(c),
+            Command::RotateClientSecret(c) => self.rotate_client_secret(c),
+            Command::DeleteClient(c) => self.delete_client(c),
+            Command::RecordTokenRead(c) => self.record_token_read(c),
+            Command::CorrectClock(c) => self.correct_clock(c),
+            Command::ChooseVoters(c) => self.choose_voters(c),
+            Command::ReplaceAuthority(c) => self.replace_authority(c),
+            Command::AdvanceAuthority(c) => self.advance_authority(c),
+            Command::RecordRenewal(c) => self.record_renewal(c),
             #[cfg(feature = "next-version")]
-            Command::SetNext { value } => {
-                self.state.meta.next = Some(*value);
+            Command::SetNext(c) => {
+                self.state.meta.next = Some(c.value);
                 changed(true)
             }
         }
@@ -454,15 +286,16 @@ fn changed(was_changed: bool) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::RemoveReplica;
     use crate::id::ReplicaId;
 
     fn proposal(request: u128) -> Proposal {
         Proposal {
             request: RequestId(request),
             by: None,
-            command: Command::RemoveReplica {
+            command: Command::RemoveReplica(RemoveReplica {
                 replica: ReplicaId(1),
-            },
+            }),
         }
     }
 

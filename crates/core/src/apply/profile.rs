@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use super::provider::check_count;
 use super::{Tx, changed, check_version};
-use crate::command::{Done, Kind, Outcome, Refusal};
+use crate::command::{DeleteProfile, Done, ImportProfiles, Kind, Outcome, Refusal, UpdateProfile};
 use crate::id::ProfileId;
-use crate::profile::{CustomProfile, Profile, Scope, limit};
+use crate::profile::{CustomProfile, Scope, limit};
 use crate::provider::Provider;
 use crate::record::Key;
 
 impl Tx<'_> {
-    pub(super) fn import_profiles(&mut self, scope: &Scope, profiles: &[Profile]) -> Outcome {
+    pub(super) fn import_profiles(&mut self, command: &ImportProfiles) -> Outcome {
+        let ImportProfiles { scope, profiles } = command;
         check_count("profiles in one import", profiles.len(), limit::IMPORT)?;
         let there = self.state.profiles_in(scope.clone()).count();
         check_count("profiles", there + profiles.len(), limit::PROFILES)?;
@@ -40,12 +41,12 @@ impl Tx<'_> {
         Ok(Done::Version(1))
     }
 
-    pub(super) fn update_profile(
-        &mut self,
-        scope: &Scope,
-        profile: &Profile,
-        expected_version: Option<u64>,
-    ) -> Outcome {
+    pub(super) fn update_profile(&mut self, command: &UpdateProfile) -> Outcome {
+        let UpdateProfile {
+            ref scope,
+            ref profile,
+            expected_version,
+        } = *command;
         let key = (scope.clone(), profile.id.clone());
         let known = self
             .state
@@ -65,7 +66,8 @@ impl Tx<'_> {
         Ok(Done::Version(version))
     }
 
-    pub(super) fn delete_profile(&mut self, scope: &Scope, id: &ProfileId) -> Outcome {
+    pub(super) fn delete_profile(&mut self, command: &DeleteProfile) -> Outcome {
+        let DeleteProfile { scope, id } = command;
         let key = (scope.clone(), id.clone());
         if !self.state.profiles.contains_key(&key) {
             return changed(false);

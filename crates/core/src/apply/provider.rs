@@ -5,28 +5,29 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Tx, changed, check_version};
-use crate::command::{Done, Kind, NewRefresh, Outcome, Refusal, StaticValue};
-use crate::credential::{Credential, Health, Phase, Reason, Value, Verdict};
-use crate::id::{
-    Attempt, CredentialId, CredentialKey, Generation, Name, ProviderId, ProviderType, Workspace,
+use crate::command::{
+    ConfigureRefresh, CreateProvider, DeleteProvider, Done, Kind, NewRefresh, Outcome, Refusal,
+    StaticValue, UpdateProvider,
 };
+use crate::credential::{Credential, Health, Phase, Reason, Value, Verdict};
+use crate::id::{Attempt, CredentialId, CredentialKey, Generation};
 use crate::placement::shard_of;
 use crate::provider::{Provider, limit};
 use crate::record::Key;
 use crate::refresh;
-use crate::time::{UnixMs, millis};
+use crate::time::millis;
 
 impl Tx<'_> {
-    pub(super) fn create_provider(
-        &mut self,
-        id: ProviderId,
-        (workspace, name, kind): (&Workspace, &Name, &ProviderType),
-        config: &BTreeMap<String, String>,
-        (credentials, refreshes): (
-            &BTreeMap<CredentialKey, StaticValue>,
-            &BTreeMap<CredentialKey, NewRefresh>,
-        ),
-    ) -> Outcome {
+    pub(super) fn create_provider(&mut self, command: &CreateProvider) -> Outcome {
+        let CreateProvider {
+            id,
+            ref workspace,
+            ref name,
+            ref kind,
+            ref config,
+            ref credentials,
+            ref refreshes,
+        } = *command;
         if self.state.provider_named(workspace, name).is_some()
             || self.state.providers.contains_key(&id)
         {
@@ -59,8 +60,14 @@ impl Tx<'_> {
                 provider: id,
                 key: key.clone(),
             };
-            let NewRefresh { config, material } = refresh;
-            if let Err(refusal) = self.configure_refresh(&credential, config, material, None) {
+            let NewRefresh { config, material } = refresh.clone();
+            let configure = ConfigureRefresh {
+                credential,
+                config,
+                material,
+                expires_at: None,
+            };
+            if let Err(refusal) = self.configure_refresh(&configure) {
                 (*self.state, self.touched) = before;
                 return Err(refusal);
             }
@@ -71,14 +78,14 @@ impl Tx<'_> {
         Ok(Done::Version(1))
     }
 
-    pub(super) fn update_provider(
-        &mut self,
-        id: ProviderId,
-        expected_version: Option<u64>,
-        config: &BTreeMap<String, Option<String>>,
-        credentials: &BTreeMap<CredentialKey, Option<StaticValue>>,
-        expires_at: &BTreeMap<CredentialKey, Option<UnixMs>>,
-    ) -> Outcome {
+    pub(super) fn update_provider(&mut self, command: &UpdateProvider) -> Outcome {
+        let UpdateProvider {
+            id,
+            expected_version,
+            ref config,
+            ref credentials,
+            ref expires_at,
+        } = *command;
         let mut provider = self.provider(id)?;
         check_version(Kind::Provider, provider.version, expected_version)?;
         for (key, value) in config {
@@ -185,7 +192,8 @@ impl Tx<'_> {
         Ok(Done::Version(version))
     }
 
-    pub(super) fn delete_provider(&mut self, id: ProviderId) -> Outcome {
+    pub(super) fn delete_provider(&mut self, command: &DeleteProvider) -> Outcome {
+        let id = command.id;
         let Ok(provider) = self.provider(id) else {
             return changed(false);
         };

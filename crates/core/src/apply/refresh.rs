@@ -6,26 +6,27 @@ use std::time::Duration;
 
 use super::provider::{check_count, insert_key, names_once};
 use super::{Tx, changed};
-use crate::command::{Done, Kind, Outcome, Refusal};
-use crate::credential::{
-    Credential, Early, Health, Phase, Reason, Refresh, RefreshConfig, Settled, TicketEnd, Verdict,
+use crate::command::{
+    ConfigureRefresh, DeleteRefresh, Done, Kind, MintEarly, Outcome, Refusal, ReplaceMaterial,
+    RotateCredential, ValueEnd,
 };
-use crate::id::{AuthorizationEpoch, CredentialId, Generation};
+use crate::credential::{Credential, Health, Phase, Reason, Refresh, Settled, TicketEnd, Verdict};
+use crate::id::AuthorizationEpoch;
 use crate::provider::limit;
 use crate::refresh;
-use crate::secret::Sealed;
 use crate::time::{UnixMs, millis};
 
 impl Tx<'_> {
     /// Starts a new authorization epoch. The current value stays, and so does a current ticket: its request may
     /// still be running, and the next one must not overlap with it.
-    pub(super) fn configure_refresh(
-        &mut self,
-        id: &CredentialId,
-        config: &RefreshConfig,
-        material: &BTreeMap<String, Sealed>,
-        expires_at: Option<Option<UnixMs>>,
-    ) -> Outcome {
+    pub(super) fn configure_refresh(&mut self, command: &ConfigureRefresh) -> Outcome {
+        let ConfigureRefresh {
+            credential: ref id,
+            ref config,
+            ref material,
+            expires_at,
+        } = *command;
+        let expires_at = expires_at.map(ValueEnd::time);
         let mut provider = self.provider(id.provider)?;
         check_count(
             "material entries",
@@ -107,12 +108,12 @@ impl Tx<'_> {
     }
 
     /// Replaces secret material, and keeps the rest.
-    pub(super) fn replace_material(
-        &mut self,
-        id: &CredentialId,
-        material: &BTreeMap<String, Sealed>,
-        material_ends: &BTreeMap<String, UnixMs>,
-    ) -> Outcome {
+    pub(super) fn replace_material(&mut self, command: &ReplaceMaterial) -> Outcome {
+        let ReplaceMaterial {
+            credential: id,
+            material,
+            material_ends,
+        } = command;
         let mut credential = self.credential(id)?;
         if credential.ticket().is_some() {
             return Err(Refusal::TicketOutstanding);
@@ -137,7 +138,8 @@ impl Tx<'_> {
 
     /// Makes the next mint due immediately. A stopped refresh is tried once more. A mint in doubt still waits,
     /// because using the old token too early may invalidate the grant.
-    pub(super) fn rotate_credential(&mut self, id: &CredentialId) -> Outcome {
+    pub(super) fn rotate_credential(&mut self, command: &RotateCredential) -> Outcome {
+        let id = &command.credential;
         let mut credential = self.credential(id)?;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         if refresh.config.strategy.is_pushed() {
@@ -151,12 +153,12 @@ impl Tx<'_> {
 
     /// Makes the next mint due immediately at the request of a sandbox. The frequency is limited, and the
     /// sandbox must have the newest value.
-    pub(super) fn mint_early(
-        &mut self,
-        id: &CredentialId,
-        generation: Generation,
-        early: Early,
-    ) -> Outcome {
+    pub(super) fn mint_early(&mut self, command: &MintEarly) -> Outcome {
+        let MintEarly {
+            credential: ref id,
+            generation,
+            early,
+        } = *command;
         let mut credential = self.credential(id)?;
         let now = self.stamp.at;
         if credential.may_be_early(generation, early, now).is_err() {
@@ -174,7 +176,8 @@ impl Tx<'_> {
     }
 
     /// Deletes the material. The value stays until its expiry.
-    pub(super) fn delete_refresh(&mut self, id: &CredentialId) -> Outcome {
+    pub(super) fn delete_refresh(&mut self, command: &DeleteRefresh) -> Outcome {
+        let id = &command.credential;
         if !self.state.providers.contains_key(&id.provider) {
             return Err(Refusal::NotFound(Kind::Provider));
         }

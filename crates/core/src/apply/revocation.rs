@@ -6,47 +6,56 @@ use std::time::Duration;
 
 use super::Tx;
 use crate::audit::AuditEvent;
-use crate::command::{Done, Kind, Outcome, Refusal};
+use crate::command::{
+    ClaimRevocation, DeleteProvider, DeleteRefresh, Done, Kind, Outcome, Refusal, RevokeProvider,
+    RevokeRefresh, RevokeValue, RotateCredential, SettleRevocation,
+};
 use crate::credential::{Credential, PendingRevocation, Phase, Refresh, Value};
-use crate::id::{Attempt, CredentialId, ProviderId, ReplicaId, SessionId, ShardEpoch, TicketId};
-use crate::mint::{Failure, FailureClass, SealedMint};
+use crate::id::{Attempt, CredentialId, TicketId};
+use crate::mint::{FailureClass, SealedMint};
 use crate::record::Key;
 use crate::revocation::{
     BOUND, Claim, ENDED_MAX, End, Ended, OPEN_MAX, Revocation, RevocationId, Stage, Target, Work,
 };
 
 impl Tx<'_> {
-    pub(super) fn revoke_provider(&mut self, id: ProviderId) -> Outcome {
+    pub(super) fn revoke_provider(&mut self, command: &RevokeProvider) -> Outcome {
+        let id = command.id;
         let Ok(provider) = self.provider(id) else {
             return super::changed(false);
         };
         let credentials = self.state.credentials_of(&provider).map(Arc::as_ref);
         let opened: Vec<_> = credentials.filter_map(|c| self.of_grant(c)).collect();
         let Some(first) = provider.credentials.first() else {
-            return self.delete_provider(id);
+            return self.delete_provider(&DeleteProvider { id });
         };
         if opened.is_empty() {
             return Err(Refusal::NotRevocable(first.clone()));
         }
         self.check_room(opened.len())?;
-        let done = self.delete_provider(id)?;
+        let done = self.delete_provider(&DeleteProvider { id })?;
         for revocation in opened {
             self.put_revocation(revocation);
         }
         Ok(done)
     }
 
-    pub(super) fn revoke_refresh(&mut self, id: &CredentialId) -> Outcome {
+    pub(super) fn revoke_refresh(&mut self, command: &RevokeRefresh) -> Outcome {
+        let id = &command.credential;
         let known = self.state.credentials.get(id);
         let Some(credential) = known.filter(|c| c.refresh.is_some()).cloned() else {
-            return self.delete_refresh(id);
+            return self.delete_refresh(&DeleteRefresh {
+                credential: id.clone(),
+            });
         };
         let revocation = self
             .of_grant(&credential)
             .ok_or_else(|| Refusal::NotRevocable(id.key.clone()))?;
         self.check_room(1)?;
         let is_minted = minted_value(&credential).is_some();
-        let done = self.delete_refresh(id)?;
+        let done = self.delete_refresh(&DeleteRefresh {
+            credential: id.clone(),
+        })?;
         // A revoked value is not served, even if the issuer fails to revoke it.
         let mut credential = self.credential(id)?;
         credential.value.take_if(|_| is_minted);
@@ -56,7 +65,11 @@ impl Tx<'_> {
     }
 
     /// Makes the next mint due immediately, and marks the current value for revocation after its replacement.
-    pub(super) fn revoke_value(&mut self, id: &CredentialId, grace_ms: u64) -> Outcome {
+    pub(super) fn revoke_value(&mut self, command: &RevokeValue) -> Outcome {
+        let RevokeValue {
+            credential: ref id,
+            grace_ms,
+        } = *command;
         let credential = self.credential(id)?;
         let refresh = credential.refresh.as_ref().ok_or(Refusal::NoRefresh)?;
         if refresh.config.revoke_url.is_empty() {
@@ -66,7 +79,9 @@ impl Tx<'_> {
             return Err(Refusal::GrantAtStake(id.key.clone()));
         }
         self.check_room(1)?;
-        let done = self.rotate_credential(id)?;
+        let done = self.rotate_credential(&RotateCredential {
+            credential: id.clone(),
+        })?;
         let mut credential = self.credential(id)?;
         let generation = credential.generation;
         let minted = minted_value(&credential).is_some();
@@ -123,14 +138,14 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn claim_revocation(
-        &mut self,
-        id: &RevocationId,
-        owner: ReplicaId,
-        session: SessionId,
-        shard_epoch: ShardEpoch,
-        expected_tries: u32,
-    ) -> Outcome {
+    pub(super) fn claim_revocation(&mut self, command: &ClaimRevocation) -> Outcome {
+        let ClaimRevocation {
+            revocation: ref id,
+            owner,
+            session,
+            shard_epoch,
+            expected_tries,
+        } = *command;
         let (mut revocation, mut work) = self.open_revocation(id)?;
         let owns = self
             .state
@@ -164,12 +179,12 @@ impl Tx<'_> {
         Ok(Done::Granted { attempt })
     }
 
-    pub(super) fn settle_revocation(
-        &mut self,
-        id: &RevocationId,
-        tries: u32,
-        failure: Option<&Failure>,
-    ) -> Outcome {
+    pub(super) fn settle_revocation(&mut self, command: &SettleRevocation) -> Outcome {
+        let SettleRevocation {
+            revocation: ref id,
+            tries,
+            ref failure,
+        } = *command;
         let (mut revocation, mut work) = self.open_revocation(id)?;
         if work.tries != tries {
             return Err(Refusal::RevocationNotDue);

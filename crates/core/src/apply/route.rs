@@ -3,27 +3,29 @@
 use std::sync::Arc;
 
 use super::{Tx, changed};
-use crate::command::{Done, Kind, Outcome, Refusal};
-use crate::id::{CredentialKey, Name, ProviderId, Workspace};
+use crate::command::{DeleteRoute, Done, Kind, Outcome, Refusal, SetRoute};
 use crate::provider::{Route, limit};
 use crate::record::Key;
 use crate::state::WorkspaceMarks;
 
 impl Tx<'_> {
-    pub(super) fn set_route(
-        &mut self,
-        workspace: &Workspace,
-        name: &Name,
-        provider: ProviderId,
-        credential: Option<&CredentialKey>,
-        model: &str,
-        timeout_secs: u64,
-    ) -> Outcome {
+    pub(super) fn set_route(&mut self, command: &SetRoute) -> Outcome {
+        let SetRoute {
+            ref workspace,
+            ref name,
+            provider,
+            ref credential,
+            ref model,
+            timeout_secs,
+        } = *command;
         let target = self.provider(provider)?;
         if target.workspace != *workspace {
             return Err(Refusal::OtherWorkspace);
         }
-        if credential.is_some_and(|key| !target.credentials.contains(key)) {
+        if credential
+            .as_ref()
+            .is_some_and(|key| !target.credentials.contains(key))
+        {
             return Err(Refusal::NotFound(Kind::Credential));
         }
         if model.len() > limit::MODEL {
@@ -38,7 +40,7 @@ impl Tx<'_> {
             workspace: workspace.clone(),
             name: name.clone(),
             provider,
-            credential: credential.cloned(),
+            credential: credential.clone(),
             model: model.to_owned(),
             timeout_secs,
             version,
@@ -51,7 +53,8 @@ impl Tx<'_> {
         Ok(Done::Version(version))
     }
 
-    pub(super) fn delete_route(&mut self, workspace: &Workspace, name: &Name) -> Outcome {
+    pub(super) fn delete_route(&mut self, command: &DeleteRoute) -> Outcome {
+        let DeleteRoute { workspace, name } = command;
         let key = (workspace.clone(), name.clone());
         if self.state.routes.remove(&key).is_none() {
             return changed(false);

@@ -5,24 +5,25 @@ use std::sync::Arc;
 
 use super::provider::check_count;
 use super::{Tx, changed, check_version};
-use crate::client::Identity;
-use crate::command::{Done, Kind, Outcome, Refusal};
-use crate::id::{Name, ProviderId, SandboxId, SigningKeyId, Workspace};
+use crate::command::{
+    AddSigningKey, AttachProvider, CreateSandbox, DeleteSandbox, DetachProvider, Done, Kind,
+    Outcome, RecordRenewal, Refusal, RevokeSandboxTokens,
+};
+use crate::id::{ProviderId, SandboxId};
 use crate::provider::{Provider, Sandbox, limit};
 use crate::record::Key;
-use crate::renewal::{self, Renewal};
-use crate::secret::Sealed;
+use crate::renewal::{self};
 use crate::signing::{self, SIGNING_KEYS_MAX, SigningKey};
 
 impl Tx<'_> {
-    pub(super) fn create_sandbox(
-        &mut self,
-        id: SandboxId,
-        workspace: &Workspace,
-        name: &Name,
-        providers: &[ProviderId],
-        identity: Option<&Identity>,
-    ) -> Outcome {
+    pub(super) fn create_sandbox(&mut self, command: &CreateSandbox) -> Outcome {
+        let CreateSandbox {
+            id,
+            ref workspace,
+            ref name,
+            ref providers,
+            ref identity,
+        } = *command;
         if self.state.sandbox_named(workspace, name).is_some()
             || self.state.sandboxes.contains_key(&id)
         {
@@ -35,7 +36,7 @@ impl Tx<'_> {
             providers: Vec::new(),
             token_epoch: 1,
             renewals: Vec::new(),
-            identity: identity.cloned(),
+            identity: identity.clone(),
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,
@@ -51,7 +52,8 @@ impl Tx<'_> {
         Ok(Done::Version(1))
     }
 
-    pub(super) fn delete_sandbox(&mut self, id: SandboxId) -> Outcome {
+    pub(super) fn delete_sandbox(&mut self, command: &DeleteSandbox) -> Outcome {
+        let id = command.id;
         let Some(sandbox) = self.state.sandboxes.remove(&id) else {
             return changed(false);
         };
@@ -67,7 +69,8 @@ impl Tx<'_> {
     }
 
     /// Invalidates the sandbox's tokens. Its bundle does not change.
-    pub(super) fn revoke_sandbox_tokens(&mut self, id: SandboxId) -> Outcome {
+    pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
+        let id = command.id;
         let sandbox = self.state.sandboxes.get(&id);
         let sandbox = sandbox.ok_or(Refusal::NotFound(Kind::Sandbox))?;
         let mut sandbox = sandbox.as_ref().clone();
@@ -81,13 +84,14 @@ impl Tx<'_> {
     }
 
     /// Keeps replaced keys as long as their tokens can be valid; with `revoke`, removes them at once.
-    pub(super) fn add_signing_key(
-        &mut self,
-        id: SigningKeyId,
-        replaces: Option<SigningKeyId>,
-        (public, private): (&[u8], &Sealed),
-        revoke: bool,
-    ) -> Outcome {
+    pub(super) fn add_signing_key(&mut self, command: &AddSigningKey) -> Outcome {
+        let AddSigningKey {
+            id,
+            replaces,
+            ref public,
+            ref private,
+            revoke,
+        } = *command;
         let newest = signing::newest(self.state).map(|key| key.id);
         if newest == Some(id) {
             return Ok(Done::Ok);
@@ -133,7 +137,11 @@ impl Tx<'_> {
     }
 
     /// Records that a sandbox renewed its token. `Changed(true)` means that two holders renew copies of one token.
-    pub(super) fn record_renewal(&mut self, id: SandboxId, renewal: &Renewal) -> Outcome {
+    pub(super) fn record_renewal(&mut self, command: &RecordRenewal) -> Outcome {
+        let RecordRenewal {
+            sandbox: id,
+            ref renewal,
+        } = *command;
         let mut sandbox = self.sandbox(id)?;
         let name = format!("{}/{}", sandbox.workspace, sandbox.name);
         let is_shared = renewal::note(&mut sandbox.renewals, renewal);
@@ -145,12 +153,12 @@ impl Tx<'_> {
         changed(is_shared)
     }
 
-    pub(super) fn attach_provider(
-        &mut self,
-        id: SandboxId,
-        provider: ProviderId,
-        expected_version: Option<u64>,
-    ) -> Outcome {
+    pub(super) fn attach_provider(&mut self, command: &AttachProvider) -> Outcome {
+        let AttachProvider {
+            sandbox: id,
+            provider,
+            expected_version,
+        } = *command;
         let mut sandbox = self.sandbox(id)?;
         check_version(Kind::Sandbox, sandbox.version, expected_version)?;
         let attached = self.check_attach(&sandbox, provider)?;
@@ -162,12 +170,12 @@ impl Tx<'_> {
         changed(true)
     }
 
-    pub(super) fn detach_provider(
-        &mut self,
-        id: SandboxId,
-        provider: ProviderId,
-        expected_version: Option<u64>,
-    ) -> Outcome {
+    pub(super) fn detach_provider(&mut self, command: &DetachProvider) -> Outcome {
+        let DetachProvider {
+            sandbox: id,
+            provider,
+            expected_version,
+        } = *command;
         let mut sandbox = self.sandbox(id)?;
         check_version(Kind::Sandbox, sandbox.version, expected_version)?;
         let detached = self.provider(provider)?;

@@ -11,7 +11,10 @@ use std::collections::BTreeMap;
 
 use evermint_core::apply::apply;
 use evermint_core::client::{Binding, ClientConfig, ClientSecret, Login};
-use evermint_core::command::{Command, Outcome, Proposal};
+use evermint_core::command::{
+    AbandonTicket, AssignShards, Bootstrap, Command, CommitMint, ConfigureRefresh, CreateClient,
+    CreateProvider, ExpireTicket, FailMint, GrantTicket, Outcome, Proposal,
+};
 use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::id::*;
 use evermint_core::invariant;
@@ -77,14 +80,14 @@ pub fn bootstrap_key() -> WrappedKey {
 }
 
 pub fn bootstrap() -> Command {
-    Command::Bootstrap {
+    Command::Bootstrap(Bootstrap {
         settings: Settings::default(),
         data_key: DataKeyId(1),
         wrapped: bootstrap_key(),
         installation: InstallationId(1),
         peer_address: "127.0.0.1:1".to_owned(),
         api_address: "http://127.0.0.1:2".to_owned(),
-    }
+    })
 }
 
 /// A profile with only an id.
@@ -106,7 +109,7 @@ pub fn profile(id: &str) -> Profile {
 }
 
 pub fn create_provider(id: u128, name: &str) -> Command {
-    Command::CreateProvider {
+    Command::CreateProvider(CreateProvider {
         id: ProviderId(id),
         workspace: Workspace::default_workspace(),
         name: Name::new(name).unwrap(),
@@ -114,12 +117,12 @@ pub fn create_provider(id: u128, name: &str) -> Command {
         config: BTreeMap::new(),
         credentials: BTreeMap::new(),
         refreshes: Default::default(),
-    }
+    })
 }
 
 /// A client of provider 1 with a secret.
 pub fn create_client(id: u128, name: &str, secret: &str) -> Command {
-    Command::CreateClient {
+    Command::CreateClient(CreateClient {
         id: ClientId(id),
         workspace: Workspace::default_workspace(),
         name: Name::new(name).unwrap(),
@@ -133,7 +136,7 @@ pub fn create_client(id: u128, name: &str, secret: &str) -> Command {
             min_lifetime_ms: None,
             expires_at: None,
         },
-    }
+    })
 }
 
 impl World {
@@ -152,19 +155,19 @@ impl World {
         let moves = (0..world.state.settings().shards)
             .map(|s| (ShardId(s), REPLICA, SESSION))
             .collect();
-        world.done(Command::AssignShards { based_on: 0, moves });
+        world.done(Command::AssignShards(AssignShards { based_on: 0, moves }));
         world.done(create_provider(1, "p"));
         world.configure(Strategy::OAuth2RefreshToken, replay);
         world
     }
 
     pub fn configure(&mut self, strategy: Strategy, replay: ReplayPolicy) {
-        self.done(Command::ConfigureRefresh {
+        self.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
             config: config(strategy, replay),
             material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-0"))]),
             expires_at: None,
-        });
+        }));
     }
 
     pub fn propose(&mut self, command: Command) -> Outcome {
@@ -211,7 +214,7 @@ impl World {
     pub fn claim(&self, ticket: u128) -> Command {
         let credential = self.token();
         let assignment = &self.state.shards[&credential.shard];
-        Command::GrantTicket {
+        Command::GrantTicket(GrantTicket {
             credential: token(),
             ticket: TicketId(ticket),
             owner: assignment.replica,
@@ -225,7 +228,7 @@ impl World {
             expected_attempt: credential.attempt,
             reason: Reason::Due,
             budget_ms: 0,
-        }
+        })
     }
 
     /// The commit of a mint with the configured outputs.
@@ -246,7 +249,7 @@ impl World {
             let text = if *name == "TOKEN" { value } else { &text };
             (key(name), sealed(text))
         });
-        Command::CommitMint {
+        Command::CommitMint(CommitMint {
             credential: token(),
             ticket: TicketId(ticket),
             mint: SealedMint {
@@ -255,28 +258,28 @@ impl World {
                 new_material: BTreeMap::from([("refresh_token".to_owned(), sealed(value))]),
                 material_lifetimes_ms: BTreeMap::new(),
             },
-        }
+        })
     }
 
     pub fn fail(&self, ticket: u128, class: FailureClass) -> Command {
-        Command::FailMint {
+        Command::FailMint(FailMint {
             credential: token(),
             ticket: TicketId(ticket),
             failure: failure(class),
-        }
+        })
     }
 
     pub fn expire(&self, ticket: u128) -> Command {
-        Command::ExpireTicket {
+        Command::ExpireTicket(ExpireTicket {
             credential: token(),
             ticket: TicketId(ticket),
-        }
+        })
     }
 
     pub fn abandon(&self, ticket: u128) -> Command {
-        Command::AbandonTicket {
+        Command::AbandonTicket(AbandonTicket {
             credential: token(),
             ticket: TicketId(ticket),
-        }
+        })
     }
 }

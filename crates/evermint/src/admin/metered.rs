@@ -115,7 +115,7 @@ impl<T: Proposer> Proposer for Metered<T> {
         by: Option<Origin>,
         command: Command,
     ) -> Result<Answer, ProposeError> {
-        let _timer = matches!(command, Command::GrantTicket { .. })
+        let _timer = matches!(command, Command::GrantTicket(_))
             .then(|| self.metrics.ticket_wait.start_timer());
         let step = Step::of(&command);
         let answer = self.port.propose_for(by, command).await;

@@ -65,7 +65,7 @@ pub(super) fn node(
         format!("{scheme}://{api_addr}")
     });
     config.peers.clone_from(&settings.peers);
-    config.bootstrap = Some(evermint_replica::Bootstrap {
+    config.bootstrap = Some(evermint_replica::BootstrapConfig {
         expect: settings.bootstrap_expect,
         settings: settings.cluster.clone(),
         data_key: FIRST_DATA_KEY,

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
-use evermint_core::command::{Command, Refusal};
+use evermint_core::command::{Command, Refusal, Reseal, RewrapDataKeys};
 use evermint_core::id::ReplicaId;
 use evermint_core::keys::{self, RESEAL_MAX, Resealed};
 use evermint_core::port::{Proposer, StateView, Touched};
@@ -201,7 +201,7 @@ impl Rotation {
         let keys = rotation::rewrap(&self.keyring, &state)?;
         let count = keys.len();
         let joined = state.meta.next_replica;
-        let command = Command::RewrapDataKeys { joined, keys };
+        let command = Command::RewrapDataKeys(RewrapDataKeys { joined, keys });
         match self.proposer.propose(command).await?.outcome {
             Ok(_) => tracing::info!(kek, data_keys = count, "data keys are under another KEK"),
             // Another command was first, or the members changed: the next check handles it.
@@ -252,7 +252,7 @@ impl Rotation {
         }
         let count = items.len();
         self.proposer
-            .propose(Command::Reseal { items })
+            .propose(Command::Reseal(Reseal { items }))
             .await?
             .outcome?;
         Ok(count)

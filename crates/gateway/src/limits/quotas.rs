@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use evermint_core::command::Command;
+use evermint_core::command::{
+    Command, ConfigureRefresh, CreateProvider, CreateSandbox, ImportProfiles, SetRoute,
+    UpdateProvider,
+};
 use evermint_core::id::Workspace;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
@@ -17,12 +20,12 @@ use crate::limits::bounds::Bounds;
 /// `RESOURCE_EXHAUSTED`.
 pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result<(), Error> {
     match command {
-        Command::CreateProvider {
+        Command::CreateProvider(CreateProvider {
             workspace,
             credentials,
             refreshes,
             ..
-        } => {
+        }) => {
             room(
                 "providers",
                 1,
@@ -33,9 +36,9 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
             let new = credentials.len() + refreshes.len();
             credentials_fit(bounds, state, workspace, new)
         }
-        Command::UpdateProvider {
+        Command::UpdateProvider(UpdateProvider {
             id, credentials, ..
-        } => {
+        }) => {
             let Some(provider) = state.providers.get(id) else {
                 return Ok(());
             };
@@ -44,7 +47,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
                 .filter(|(key, value)| value.is_some() && !provider.credentials.contains(key));
             credentials_fit(bounds, state, &provider.workspace, new.count())
         }
-        Command::ConfigureRefresh { credential, .. } => {
+        Command::ConfigureRefresh(ConfigureRefresh { credential, .. }) => {
             match state.providers.get(&credential.provider) {
                 Some(provider) if !provider.credentials.contains(&credential.key) => {
                     credentials_fit(bounds, state, &provider.workspace, 1)
@@ -52,9 +55,9 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
                 Some(_) | None => Ok(()),
             }
         }
-        Command::SetRoute {
+        Command::SetRoute(SetRoute {
             workspace, name, ..
-        } if !state
+        }) if !state
             .routes
             .contains_key(&(workspace.clone(), name.clone())) =>
         {
@@ -62,7 +65,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
                 state.routes.keys().filter(|(w, _)| w == workspace).count()
             })
         }
-        Command::CreateSandbox { workspace, .. } => room(
+        Command::CreateSandbox(CreateSandbox { workspace, .. }) => room(
             "sandboxes",
             1,
             bounds.sandboxes,
@@ -72,7 +75,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
                 sandboxes.filter(|s| s.workspace == *workspace).count()
             },
         ),
-        Command::ImportProfiles { scope, profiles } => {
+        Command::ImportProfiles(ImportProfiles { scope, profiles }) => {
             let new = profiles
                 .iter()
                 .filter(|p| !state.profiles.contains_key(&(scope.clone(), p.id.clone())));

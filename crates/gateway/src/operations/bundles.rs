@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::bundle;
-use evermint_core::command::{Access, Command, Kind};
+use evermint_core::command::{Access, Command, Kind, MintEarly, RecordAccess};
 use evermint_core::credential::{Credential, Early, NotEarly};
 use evermint_core::id::{
     CredentialId, CredentialKey, Generation, Name, Position, SandboxId, Workspace,
@@ -142,11 +142,11 @@ impl Operations {
         let now = self.replica.now();
         let may = credential.may_be_early(report.generation, Early::Rejected, now);
         if may.is_ok() {
-            let command = Command::MintEarly {
+            let command = Command::MintEarly(MintEarly {
                 credential: credential.id.clone(),
                 generation: report.generation,
                 early: Early::Rejected,
-            };
+            });
             self.propose(&permit, command).await?;
         }
         Ok((credential, may))
@@ -200,7 +200,7 @@ impl Operations {
             return Ok(());
         }
         let access = Access::BundleRead;
-        let command = Command::RecordAccess { sandbox, access };
+        let command = Command::RecordAccess(RecordAccess { sandbox, access });
         self.record_access(permit, command).await
     }
 
@@ -221,11 +221,11 @@ impl Operations {
             .map(|c| (&c.id, c.generation))
             .collect();
         for (credential, generation) in due {
-            let command = Command::MintEarly {
+            let command = Command::MintEarly(MintEarly {
                 credential: credential.clone(),
                 generation,
                 early: Early::ShortLived,
-            };
+            });
             let (operations, permit) = (Arc::clone(self), permit.clone());
             tokio::spawn(async move {
                 if let Err(error) = operations.propose(&permit, command).await {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::client::{Binding, Client, ClientConfig, ClientSecret, Login};
-use evermint_core::command::Command;
+use evermint_core::command::{Command, CreateClient, DeleteClient, RotateClientSecret};
 use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
 use evermint_core::network::Network;
 use evermint_core::provider::Provider;
@@ -65,7 +65,7 @@ impl Operations {
             }
         };
         let id = ClientId(Uuid::new_v4().as_u128());
-        let command = Command::CreateClient {
+        let command = Command::CreateClient(CreateClient {
             id,
             workspace: new.workspace,
             name: new.name,
@@ -76,7 +76,7 @@ impl Operations {
                 min_lifetime_ms: new.min_lifetime.map(millis),
                 expires_at: new.lifetime.map(|lifetime| self.replica.now() + lifetime),
             },
-        };
+        });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| ClientWithSecret {
             client: state.clients.get(&id).cloned(),
@@ -95,11 +95,11 @@ impl Operations {
         let permit = call.require(Role::Editor, workspace)?;
         let id = self.find::<Client>(workspace, name).await?.id;
         let (secret, stored) = generate()?;
-        let command = Command::RotateClientSecret {
+        let command = Command::RotateClientSecret(RotateClientSecret {
             id,
             secret: stored,
             keep_old_ms: millis(keep_old),
-        };
+        });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| ClientWithSecret {
             client: state.clients.get(&id).cloned(),
@@ -119,7 +119,9 @@ impl Operations {
         let Some(id) = self.replica.find(look_up).await? else {
             return Ok(self.unchanged());
         };
-        let written = self.propose(&permit, Command::DeleteClient { id }).await?;
+        let written = self
+            .propose(&permit, Command::DeleteClient(DeleteClient { id }))
+            .await?;
         Ok(written.map(|done, _| has_changed(&done)))
     }
 }

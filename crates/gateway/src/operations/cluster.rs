@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::admission::{JoinTicket, JoinTokenId, sha256};
-use evermint_core::command::Command;
+use evermint_core::command::{Command, CreateJoinToken};
 use evermint_core::id::{ReplicaId, SessionId};
 use evermint_core::secret::Secret;
 use evermint_core::settings::Settings;
@@ -114,7 +114,7 @@ impl Operations {
         let token = Secret::new(*token);
         let id = JoinTokenId(sha256(token.expose()));
         let lifetime_ms = millis(lifetime.unwrap_or(JOIN_TOKEN_LIFETIME));
-        let command = Command::CreateJoinToken { id, lifetime_ms };
+        let command = Command::CreateJoinToken(CreateJoinToken { id, lifetime_ms });
         let state = self.propose(&permit, command).await?.state;
         let gone = || error::internal("the join token is gone already");
         let created = state.join_tokens.get(&id).ok_or_else(gone)?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AddDataKey, Command};
 use evermint_core::id::{Position, ReplicaId};
 use evermint_core::secret::DataKeyId;
 use evermint_core::state::State;
@@ -71,7 +71,7 @@ impl Operations {
             tracing::error!(%error, "cannot create a data key");
             error::internal("this replica cannot create a data key; see its log")
         })?;
-        let command = Command::AddDataKey { id, wrapped };
+        let command = Command::AddDataKey(AddDataKey { id, wrapped });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, _| id))
     }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::bundle;
-use evermint_core::command::Command;
+use evermint_core::command::{Command, MintEarly, RecordTokenRead};
 use evermint_core::credential::{Credential, Early, NotEarly, Phase, Value};
 use evermint_core::id::{CredentialKey, Generation, Name, Position, Workspace};
 use evermint_core::provider::Provider;
@@ -271,11 +271,11 @@ impl Operations {
             match credential.may_be_early(old, Early::ShortLived, now) {
                 Ok(()) if !requested => {
                     requested = true;
-                    let command = Command::MintEarly {
+                    let command = Command::MintEarly(MintEarly {
                         credential: credential.id.clone(),
                         generation: old,
                         early: Early::ShortLived,
-                    };
+                    });
                     // Without a leader, the current token is the best one.
                     if self.propose(permit, command).await.is_err() {
                         return Ok(found);
@@ -320,10 +320,10 @@ impl Operations {
             return Ok(());
         }
         let credential = found.credential.id.clone();
-        let command = Command::RecordTokenRead {
+        let command = Command::RecordTokenRead(RecordTokenRead {
             credential,
             is_response: false,
-        };
+        });
         self.record_access(permit, command).await
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use evermint_core::command::{Command, Kind};
+use evermint_core::command::{Command, DeleteProfile, ImportProfiles, Kind, UpdateProfile};
 use evermint_core::field::FieldError;
 use evermint_core::id::{ProfileId, ProviderType, Workspace};
 use evermint_core::profile::catalog::Found;
@@ -90,10 +90,10 @@ impl Operations {
             return Ok((None, reviewed.findings));
         };
         let ids: Vec<ProfileId> = profiles.iter().map(|p| p.id.clone()).collect();
-        let command = Command::ImportProfiles {
+        let command = Command::ImportProfiles(ImportProfiles {
             scope: scope.clone(),
             profiles,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         let written = written.map(|_, state| {
             let imported = ids.into_iter().map(|id| (scope.clone(), id));
@@ -122,11 +122,11 @@ impl Operations {
             return validator.finish(|| None);
         };
         let key = (scope.clone(), profile.id.clone());
-        let command = Command::UpdateProfile {
+        let command = Command::UpdateProfile(UpdateProfile {
             scope,
             profile,
             expected_version,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         let written = written.map(|_, state| state.profiles.get(&key).cloned());
         Ok((Some(written), reviewed.findings))
@@ -140,10 +140,10 @@ impl Operations {
         id: ProfileId,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, &scope)?;
-        let command = Command::DeleteProfile {
+        let command = Command::DeleteProfile(DeleteProfile {
             scope,
             id: id.clone(),
-        };
+        });
         let written = self.propose(&permit, command).await?;
         let written = written.map(|done, _| has_changed(&done));
         if !written.result && self.ports.catalog.builtin_named(&id).is_some() {

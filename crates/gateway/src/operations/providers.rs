@@ -1,6 +1,6 @@
 //! Deletes providers. [`registration`](super::registration) creates and changes them.
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, DeleteProvider, RevokeProvider};
 use evermint_core::id::{Name, Workspace};
 use evermint_core::state::State;
 
@@ -25,8 +25,8 @@ impl Operations {
             return Ok(self.unchanged());
         };
         let command = match revoke {
-            false => Command::DeleteProvider { id },
-            true => Command::RevokeProvider { id },
+            false => Command::DeleteProvider(DeleteProvider { id }),
+            true => Command::RevokeProvider(RevokeProvider { id }),
         };
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|done, _| has_changed(&done)))

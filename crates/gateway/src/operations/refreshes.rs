@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Kind};
+use evermint_core::command::{
+    Command, ConfigureRefresh, DeleteRefresh, Kind, RecordTokenRead, RevokeRefresh, RevokeValue,
+    RotateCredential,
+};
 use evermint_core::credential::{Credential, Reason, TicketEnd};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, TicketId, Workspace};
 use evermint_core::port::Touched;
@@ -84,12 +87,12 @@ impl Operations {
         credential: &CredentialId,
         checked: CheckedRefresh,
     ) -> Result<Command, Error> {
-        Ok(Command::ConfigureRefresh {
+        Ok(Command::ConfigureRefresh(ConfigureRefresh {
             credential: credential.clone(),
             material: self.seal_material(credential, &checked.secrets)?,
             config: checked.config,
             expires_at: checked.expires_at.map(Into::into),
-        })
+        }))
     }
 
     /// The credentials of a provider that have a refresh; with `key`, only this one.
@@ -129,13 +132,13 @@ impl Operations {
         // Subscribed before the command is proposed, so that no later change is missed.
         let mut changes = self.ports.view.changes();
         let command = match request.revoke_after {
-            None => Command::RotateCredential {
+            None => Command::RotateCredential(RotateCredential {
                 credential: credential.clone(),
-            },
-            Some(grace) => Command::RevokeValue {
+            }),
+            Some(grace) => Command::RevokeValue(RevokeValue {
                 credential: credential.clone(),
                 grace_ms: millis(grace.min(REVOKE_AFTER_MAX)),
-            },
+            }),
         };
         let written = self.propose(&permit, command).await?;
         let mut state = written.state;
@@ -183,8 +186,8 @@ impl Operations {
         let provider = self.find::<Provider>(workspace, provider).await?.id;
         let credential = CredentialId { provider, key };
         let command = match revoke {
-            false => Command::DeleteRefresh { credential },
-            true => Command::RevokeRefresh { credential },
+            false => Command::DeleteRefresh(DeleteRefresh { credential }),
+            true => Command::RevokeRefresh(RevokeRefresh { credential }),
         };
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|done, _| has_changed(&done)))
@@ -248,10 +251,10 @@ impl Operations {
         let stored = self.ports.responses.response(&id);
         let (ticket, sealed) = stored.ok_or_else(|| error::no_response(&id.key))?;
         let body = self.open(&Context::journal(ticket), &sealed)?;
-        let command = Command::RecordTokenRead {
+        let command = Command::RecordTokenRead(RecordTokenRead {
             credential: id,
             is_response: true,
-        };
+        });
         self.record_access(&permit, command).await?;
         Ok((ticket, body))
     }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, NewRefresh, StaticValue};
+use evermint_core::command::{
+    Command, CreateProvider, NewRefresh, ReplaceMaterial, StaticValue, UpdateProvider,
+};
 use evermint_core::credential::Credential;
 use evermint_core::id::{
     CredentialId, CredentialKey, Name, ProviderId, ProviderType, TicketId, Workspace,
@@ -162,7 +164,7 @@ impl Operations {
             };
             refreshes.insert(checked.key, refresh);
         }
-        let command = Command::CreateProvider {
+        let command = Command::CreateProvider(CreateProvider {
             id,
             workspace: provider.workspace,
             name: provider.name,
@@ -170,7 +172,7 @@ impl Operations {
             config: provider.config,
             credentials: self.seal_values(id, values)?,
             refreshes,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| {
             let provider = state.providers.get(&id).cloned();
@@ -272,11 +274,11 @@ impl Operations {
                 checked.secrets.retain(|name, secret| {
                     current.get(name).map(Secret::expose) != Some(secret.expose())
                 });
-                Command::ReplaceMaterial {
+                Command::ReplaceMaterial(ReplaceMaterial {
                     material: self.seal_material(&credential, &checked.secrets)?,
                     material_ends: checked.config.material_ends,
                     credential: credential.clone(),
-                }
+                })
             } else {
                 if !changes.options.skip_check {
                     self.ask_issuer(&credential, &checked).await?;
@@ -294,13 +296,13 @@ impl Operations {
         let is_more = !(config.is_empty() && credentials.is_empty() && expires_at.is_empty());
         let mut written = None;
         if is_more || changes.expected_version.is_some() || refresh.is_none() {
-            let command = Command::UpdateProvider {
+            let command = Command::UpdateProvider(UpdateProvider {
                 id,
                 expected_version: changes.expected_version,
                 config,
                 credentials,
                 expires_at,
-            };
+            });
             written = Some(self.propose(&permit, command).await?);
         }
         let mut refreshed = None;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::command::{Command, Kind};
+use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
 use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::profile::catalog::Found;
 use evermint_core::provider::{Provider, Route};
@@ -26,7 +26,7 @@ pub(crate) struct NewRoute {
 }
 
 /// A route that was set.
-pub(crate) struct SetRoute {
+pub(crate) struct StoredRoute {
     /// `None` if it was deleted meanwhile.
     pub(crate) route: Option<Arc<Route>>,
     /// Why calls cannot use it yet.
@@ -39,7 +39,7 @@ impl Operations {
         call: &Call,
         workspace: Workspace,
         new: NewRoute,
-    ) -> Result<Written<SetRoute>, Error> {
+    ) -> Result<Written<StoredRoute>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
         let provider = self.find::<Provider>(&workspace, &new.provider).await?;
         let found = self
@@ -64,16 +64,16 @@ impl Operations {
             }
         }
         let key = (workspace.clone(), new.name.clone());
-        let command = Command::SetRoute {
+        let command = Command::SetRoute(SetRoute {
             workspace,
             name: new.name,
             provider: provider.id,
             credential,
             model: new.model,
             timeout_secs: new.timeout_secs,
-        };
+        });
         let written = self.propose(&permit, command).await?;
-        Ok(written.map(|_, state| SetRoute {
+        Ok(written.map(|_, state| StoredRoute {
             route: state.routes.get(&key).cloned(),
             problem,
         }))
@@ -125,7 +125,7 @@ impl Operations {
         name: Name,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
-        let command = Command::DeleteRoute { workspace, name };
+        let command = Command::DeleteRoute(DeleteRoute { workspace, name });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|done, _| has_changed(&done)))
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use evermint_core::client::Identity;
-use evermint_core::command::Command;
+use evermint_core::command::{
+    AttachProvider, Command, CreateSandbox, DeleteSandbox, DetachProvider,
+};
 use evermint_core::id::{Name, SandboxId, Workspace};
 use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
@@ -32,13 +34,13 @@ impl Operations {
             ids.push(self.find::<Provider>(&workspace, provider).await?.id);
         }
         let id = SandboxId(Uuid::new_v4().as_u128());
-        let command = Command::CreateSandbox {
+        let command = Command::CreateSandbox(CreateSandbox {
             id,
             workspace,
             name,
             providers: ids,
             identity,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| state.sandboxes.get(&id).cloned()))
     }
@@ -55,7 +57,9 @@ impl Operations {
         let Some(id) = self.replica.find(look_up).await? else {
             return Ok(self.unchanged());
         };
-        let written = self.propose(&permit, Command::DeleteSandbox { id }).await?;
+        let written = self
+            .propose(&permit, Command::DeleteSandbox(DeleteSandbox { id }))
+            .await?;
         Ok(written.map(|done, _| has_changed(&done)))
     }
 
@@ -69,11 +73,11 @@ impl Operations {
     ) -> Result<Changed, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let sandbox = self.find::<Sandbox>(workspace, sandbox).await?.id;
-        let command = Command::AttachProvider {
+        let command = Command::AttachProvider(AttachProvider {
             sandbox,
             provider: self.find::<Provider>(workspace, provider).await?.id,
             expected_version,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|done, state| {
             let sandbox = state.sandboxes.get(&sandbox).cloned();
@@ -91,11 +95,11 @@ impl Operations {
     ) -> Result<Changed, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let sandbox = self.find::<Sandbox>(workspace, sandbox).await?.id;
-        let command = Command::DetachProvider {
+        let command = Command::DetachProvider(DetachProvider {
             sandbox,
             provider: self.find::<Provider>(workspace, provider).await?.id,
             expected_version,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|done, state| {
             let sandbox = state.sandboxes.get(&sandbox).cloned();

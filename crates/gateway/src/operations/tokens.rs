@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Access, Command, Done, Refusal};
+use evermint_core::command::{
+    Access, AddSigningKey, Command, Done, RecordAccess, RecordRenewal, Refusal, RevokeSandboxTokens,
+};
 use evermint_core::id::{Name, SandboxId, SigningKeyId, Workspace};
 use evermint_core::provider::Sandbox;
 use evermint_core::renewal::Renewal;
@@ -40,10 +42,10 @@ impl Operations {
             certificate,
         };
         let token = self.sign_token(&permit, &sandbox, lifetime, chain).await?;
-        let command = Command::RecordAccess {
+        let command = Command::RecordAccess(RecordAccess {
             sandbox: sandbox.id,
             access: Access::TokenIssued,
-        };
+        });
         let written = self.propose(&permit, command).await?;
         self.audit_exported(written.position).await?;
         Ok(token)
@@ -72,7 +74,7 @@ impl Operations {
     fn record_renewal(self: &Arc<Self>, permit: Permit, sandbox: SandboxId, renewal: Renewal) {
         let operations = Arc::clone(self);
         tokio::spawn(async move {
-            let command = Command::RecordRenewal { sandbox, renewal };
+            let command = Command::RecordRenewal(RecordRenewal { sandbox, renewal });
             match operations.propose(&permit, command).await {
                 Ok(written) if written.result == Done::Changed(true) => {
                     tracing::warn!({ names::SANDBOX } = %sandbox, from = permit.origin().from,
@@ -111,13 +113,13 @@ impl Operations {
         let pair = sandbox_token::generate();
         let (public, private) =
             pair.ok_or_else(|| error::internal("cannot generate a signing key"))?;
-        let command = Command::AddSigningKey {
+        let command = Command::AddSigningKey(AddSigningKey {
             id,
             replaces,
             public,
             private: self.seal(&Context::signing_key(id), &private)?,
             revoke,
-        };
+        });
         Ok((id, command))
     }
 
@@ -130,7 +132,7 @@ impl Operations {
     ) -> Result<Written<()>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let id = self.find::<Sandbox>(workspace, sandbox).await?.id;
-        let command = Command::RevokeSandboxTokens { id };
+        let command = Command::RevokeSandboxTokens(RevokeSandboxTokens { id });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, _| ()))
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::command::RotateCredential;
 use evermint_core::credential::Reason;
 use evermint_core::id::CredentialId;
 use evermint_core::port::StateView as _;
@@ -704,9 +705,11 @@ async fn a_client_never_gets_an_older_token_while_there_is_a_leader() {
     harness.cluster.push_clock(Duration::from_secs(3_000));
     harness
         .cluster
-        .apply(evermint_core::command::Command::RotateCredential {
-            credential: token.clone(),
-        });
+        .apply(evermint_core::command::Command::RotateCredential(
+            RotateCredential {
+                credential: token.clone(),
+            },
+        ));
     tokio::time::sleep(RECENT).await;
     let answer = post(&harness, Some(&client), &[GRANT]).await;
     refused(

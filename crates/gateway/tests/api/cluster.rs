@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, RegisterReplica};
 use evermint_core::id::InstallationId;
 use evermint_gateway::REASON;
 use evermint_proto::v1;
@@ -15,11 +15,13 @@ use crate::harness::Harness;
 async fn the_status_tells_of_members_positions_and_settings() {
     let harness = Harness::start().await;
     harness.provider("cloud", "A", "1").await;
-    harness.cluster.apply(Command::RegisterReplica {
-        installation: InstallationId(2),
-        peer_address: "127.0.0.1:3".to_owned(),
-        api_address: "http://127.0.0.1:4".to_owned(),
-    });
+    harness
+        .cluster
+        .apply(Command::RegisterReplica(RegisterReplica {
+            installation: InstallationId(2),
+            peer_address: "127.0.0.1:3".to_owned(),
+            api_address: "http://127.0.0.1:4".to_owned(),
+        }));
     let request = v1::GetClusterStatusRequest {
         consistent: true,
         state_hash: true,
@@ -55,11 +57,13 @@ async fn the_status_tells_of_members_positions_and_settings() {
 #[tokio::test]
 async fn a_replica_is_removed_unless_that_does_harm() {
     let harness = Harness::start().await;
-    harness.cluster.apply(Command::RegisterReplica {
-        installation: InstallationId(2),
-        peer_address: String::new(),
-        api_address: String::new(),
-    });
+    harness
+        .cluster
+        .apply(Command::RegisterReplica(RegisterReplica {
+            installation: InstallationId(2),
+            peer_address: String::new(),
+            api_address: String::new(),
+        }));
     let mut cluster = harness.cluster();
     for removed in [true, false] {
         let response = cluster

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AddAuthority, AdvanceAuthority, Command, RegisterReplica};
 use evermint_core::id::{CredentialId, CredentialKey, InstallationId, Name, Workspace};
 use evermint_core::profile::Scope;
 use evermint_core::secret::{DataKeyId, Sealed};
@@ -512,7 +512,7 @@ async fn restore(harness: &Harness, workspace: &'static str) {
         let position = change.position;
         let next = harness
             .cluster
-            .apply(Command::AdvanceAuthority { position });
+            .apply(Command::AdvanceAuthority(AdvanceAuthority { position }));
         next.outcome.unwrap();
     }
 }
@@ -521,21 +521,21 @@ async fn restore(harness: &Harness, workspace: &'static str) {
 async fn a_call_changes_and_reveals_what_the_role_of_its_caller_allows_and_nothing_else() {
     let (harness, signer) = guarded().await;
     for installation in 2..=3 {
-        let register = Command::RegisterReplica {
+        let register = Command::RegisterReplica(RegisterReplica {
             installation: InstallationId(installation),
             peer_address: format!("127.0.0.{installation}:1"),
             api_address: String::new(),
-        };
+        });
         harness.cluster.apply(register).outcome.unwrap();
     }
-    let authority = Command::AddAuthority {
+    let authority = Command::AddAuthority(AddAuthority {
         certificate: vec![1],
         key: Sealed {
             key: DataKeyId(1),
             nonce: [0; 12],
             ciphertext: vec![1],
         },
-    };
+    });
     harness.cluster.apply(authority).outcome.unwrap();
     let tokens = OPERATORS.map(|(claim, _)| signer.sign(&claims(claim)));
     for workspace in WORKSPACES {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AbandonTicket, Command, ConfigureRefresh};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::port::StateView;
@@ -57,10 +57,10 @@ async fn a_refresh_is_configured_watched_and_deleted() {
         (ticket.to_string(), 1, 1)
     );
     assert_eq!(minting.due_at_ms, None);
-    harness.cluster.apply(Command::AbandonTicket {
+    harness.cluster.apply(Command::AbandonTicket(AbandonTicket {
         credential: id.clone(),
         ticket,
-    });
+    }));
 
     harness.cluster.mint(&id, "t1", HOUR);
     let [fresh] = status(&harness, "").await.try_into().unwrap();
@@ -191,12 +191,14 @@ async fn a_pushed_value_that_is_overdue_is_told() {
     harness.provider("cloud", "STATIC", "1").await;
     let id = harness.credential("cloud", "STATIC");
     let config = RefreshConfig::new(Strategy::External, "");
-    harness.cluster.apply(Command::ConfigureRefresh {
-        credential: id,
-        config,
-        material: Default::default(),
-        expires_at: None,
-    });
+    harness
+        .cluster
+        .apply(Command::ConfigureRefresh(ConfigureRefresh {
+            credential: id,
+            config,
+            material: Default::default(),
+            expires_at: None,
+        }));
     let [shown] = status(&harness, "STATIC").await.try_into().unwrap();
     assert_eq!(
         (shown.cause.as_str(), shown.due_at_ms),
@@ -271,7 +273,7 @@ async fn rotate(harness: &Harness, wait_ms: u64) -> Result<v1::RotateCredentialR
 /// Runs `then` as soon as the request to rotate is in the log.
 fn once_wished(harness: &Harness, then: impl FnOnce() + Send + 'static) {
     let cluster = harness.cluster.clone();
-    let wished = |c: &Command| matches!(c, Command::RotateCredential { .. });
+    let wished = |c: &Command| matches!(c, Command::RotateCredential(_));
     let before = cluster.log().into_iter().filter(wished).count();
     tokio::spawn(async move {
         while cluster.log().into_iter().filter(wished).count() == before {
@@ -327,10 +329,10 @@ async fn a_mint_that_was_under_way_does_not_meet_the_wish_to_rotate() {
     let ticket = harness.cluster.grant(&id);
     let cluster = harness.cluster.clone();
     once_wished(&harness, move || {
-        cluster.apply(Command::AbandonTicket {
+        cluster.apply(Command::AbandonTicket(AbandonTicket {
             credential: id.clone(),
             ticket,
-        });
+        }));
         // Only this mint started after the request.
         cluster.mint(&id, "t1", HOUR);
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::Command;
+use evermint_core::command::{AbandonTicket, Command, ConfigureRefresh, CreateProvider};
 use evermint_core::port::StateView;
 use evermint_gateway::REASON;
 use evermint_proto::v1;
@@ -56,7 +56,7 @@ async fn a_provider_and_what_mints_it_are_written_at_once() {
     );
     assert_eq!(status.wanted(), v1::Reason::First);
     let log = harness.cluster.log();
-    let [Command::CreateProvider { refreshes, .. }] = &log[before..] else {
+    let [Command::CreateProvider(CreateProvider { refreshes, .. })] = &log[before..] else {
         panic!("{log:?}");
     };
     assert_eq!(refreshes.len(), 1);
@@ -188,10 +188,10 @@ async fn a_client_secret_is_replaced_after_a_running_mint_and_the_login_stays() 
     });
     tokio::time::sleep(Duration::from_millis(300)).await;
     assert_eq!(material()["client_secret"], "old");
-    let ended = Command::AbandonTicket {
+    let ended = Command::AbandonTicket(AbandonTicket {
         credential: id.clone(),
         ticket,
-    };
+    });
     harness.cluster.apply(ended);
     updating.await.unwrap().unwrap();
     assert_eq!(
@@ -306,7 +306,7 @@ async fn no_public_value_holds_a_private_key() {
     let good = refreshes.configure_refresh(configure("client_certificate", &both));
     good.await.unwrap();
     let log = harness.cluster.log();
-    let Some(Command::ConfigureRefresh { config, .. }) = log.last() else {
+    let Some(Command::ConfigureRefresh(ConfigureRefresh { config, .. })) = log.last() else {
         panic!("{log:?}");
     };
     assert_eq!(config.material["client_certificate"], CERTIFICATE);

@@ -1,6 +1,6 @@
 //! Dry runs: `TestCredential`.
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, UpdateProvider};
 use evermint_proto::v1;
 use evermint_proto::v1::test_step::Outcome::{self, Failed, Passed, Skipped};
 use tonic::{Code, Status};
@@ -104,13 +104,15 @@ async fn a_static_value_is_opened_and_its_end_is_seen() {
 
     let id = harness.credential("cloud", "STATIC");
     let end = evermint_gateway::testing::START;
-    harness.cluster.apply(Command::UpdateProvider {
-        id: id.provider,
-        expected_version: None,
-        config: Default::default(),
-        credentials: Default::default(),
-        expires_at: [(id.key, Some(end))].into(),
-    });
+    harness
+        .cluster
+        .apply(Command::UpdateProvider(UpdateProvider {
+            id: id.provider,
+            expected_version: None,
+            config: Default::default(),
+            credentials: Default::default(),
+            expires_at: [(id.key, Some(end))].into(),
+        }));
     let answer = test(&harness, "STATIC").await.unwrap();
     assert_eq!(steps(&answer), [("value", Failed)]);
 }

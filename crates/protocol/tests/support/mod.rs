@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 
 use evermint_core::apply::apply;
-use evermint_core::command::{Answer, Command, Proposal};
+use evermint_core::command::{
+    AbandonTicket, Answer, AssignShards, Bootstrap, Command, ConfigureRefresh, CreateProvider,
+    ExpireTicket, GrantTicket, Proposal, RegisterReplica,
+};
 use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::id::*;
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
@@ -78,10 +81,10 @@ pub fn failure(class: FailureClass) -> Failure {
 }
 
 pub fn abandon(ticket: TicketId) -> Command {
-    Command::AbandonTicket {
+    Command::AbandonTicket(AbandonTicket {
         credential: token(),
         ticket,
-    }
+    })
 }
 
 impl World {
@@ -92,7 +95,7 @@ impl World {
             clock: START,
             requests: 0,
         };
-        world.done(Command::Bootstrap {
+        world.done(Command::Bootstrap(Bootstrap {
             settings: Settings::default(),
             data_key: DataKeyId(1),
             wrapped: WrappedKey {
@@ -103,15 +106,15 @@ impl World {
             installation: InstallationId(1),
             peer_address: "127.0.0.1:1".to_owned(),
             api_address: "http://127.0.0.1:2".to_owned(),
-        });
+        }));
         for installation in [2, 3] {
-            world.done(Command::RegisterReplica {
+            world.done(Command::RegisterReplica(RegisterReplica {
                 installation: InstallationId(installation),
                 peer_address: "127.0.0.1:1".to_owned(),
                 api_address: "http://127.0.0.1:2".to_owned(),
-            });
+            }));
         }
-        world.done(Command::CreateProvider {
+        world.done(Command::CreateProvider(CreateProvider {
             id: ProviderId(1),
             workspace: Workspace::default_workspace(),
             name: Name::new("p").unwrap(),
@@ -119,7 +122,7 @@ impl World {
             config: BTreeMap::new(),
             credentials: BTreeMap::new(),
             refreshes: Default::default(),
-        });
+        }));
         world.configure();
         world
     }
@@ -143,7 +146,7 @@ impl World {
     }
 
     pub fn configure(&mut self) {
-        self.done(Command::ConfigureRefresh {
+        self.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
             config: RefreshConfig {
                 revoke_url: "https://issuer.example/revoke".to_owned(),
@@ -151,7 +154,7 @@ impl World {
             },
             material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-0"))]),
             expires_at: None,
-        });
+        }));
     }
 
     /// Assigns every shard to `owner`.
@@ -160,14 +163,14 @@ impl World {
             .map(|s| (ShardId(s), owner.replica, owner.session))
             .collect();
         let based_on = self.state.meta.placement_version;
-        self.done(Command::AssignShards { based_on, moves });
+        self.done(Command::AssignShards(AssignShards { based_on, moves }));
     }
 
     /// Grants a ticket to the owner of the shard.
     pub fn grant(&mut self, ticket: u128) {
         let credential = self.token();
         let assignment = self.state.shards[&credential.shard].clone();
-        self.done(Command::GrantTicket {
+        self.done(Command::GrantTicket(GrantTicket {
             credential: token(),
             ticket: TicketId(ticket),
             owner: assignment.replica,
@@ -178,14 +181,14 @@ impl World {
             expected_attempt: credential.attempt,
             reason: Reason::Due,
             budget_ms: 0,
-        });
+        }));
     }
 
     pub fn expire(&mut self, ticket: u128) {
-        self.done(Command::ExpireTicket {
+        self.done(Command::ExpireTicket(ExpireTicket {
             credential: token(),
             ticket: TicketId(ticket),
-        });
+        }));
     }
 
     pub fn token(&self) -> Credential {

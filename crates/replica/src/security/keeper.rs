@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use evermint_core::admission::{Authority, JoinTicket, JoinTokenId, sha256};
 use evermint_core::audit::Origin;
-use evermint_core::command::{Command, Refusal};
+use evermint_core::command::{AddAuthority, AdvanceAuthority, Command, Refusal, ReplaceAuthority};
 use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
@@ -285,7 +285,7 @@ impl BuiltIn {
         if state.authority.is_none() {
             let (certificate, key) = draw().map_err(unusable)?;
             let key = self.seal(&state, &key)?;
-            let command = Command::AddAuthority { certificate, key };
+            let command = Command::AddAuthority(AddAuthority { certificate, key });
             match propose::propose(local, command).await?.outcome {
                 Ok(_) => tracing::info!("the cluster has a certificate authority"),
                 // The answer to the first try was lost.
@@ -303,7 +303,7 @@ impl BuiltIn {
     pub(crate) async fn replace(&self, local: &Local, by: Option<Origin>) -> Result<(), Error> {
         let (certificate, key) = draw().map_err(unusable)?;
         let key = self.seal(&local.views.state(), &key)?;
-        let command = Command::ReplaceAuthority { certificate, key };
+        let command = Command::ReplaceAuthority(ReplaceAuthority { certificate, key });
         let answer = propose::propose_for(local, by, command).await?;
         answer.outcome.map(drop).map_err(Error::from)
     }
@@ -371,7 +371,12 @@ pub(crate) async fn advance(local: Arc<Local>) {
             continue;
         }
         let position = change.position;
-        match propose::propose(&local, Command::AdvanceAuthority { position }).await {
+        match propose::propose(
+            &local,
+            Command::AdvanceAuthority(AdvanceAuthority { position }),
+        )
+        .await
+        {
             Ok(_) => tracing::info!("the change to another certificate authority continues"),
             Err(error) => tracing::warn!(%error, "cannot change the certificate authority yet"),
         }

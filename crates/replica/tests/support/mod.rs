@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, Done};
+use evermint_core::command::{Answer, Command, CreateProvider, Done};
 use evermint_core::id::{Name, ProviderId, ProviderType, ReplicaId, Workspace};
 use evermint_core::port::{Proposer, StateView};
 use evermint_core::secret::DataKeyId;
@@ -16,7 +16,7 @@ use evermint_core::settings::Settings;
 use evermint_ports::free_address;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
-use evermint_replica::{Bootstrap, Config, Node, Role, Timing};
+use evermint_replica::{BootstrapConfig, Config, Node, Role, Timing};
 use evermint_seal::{Kek, Keyring};
 use prost::Message as _;
 use tempfile::TempDir;
@@ -119,8 +119,8 @@ impl Home {
     }
 }
 
-pub fn bootstrap() -> Bootstrap {
-    Bootstrap {
+pub fn bootstrap() -> BootstrapConfig {
+    BootstrapConfig {
         expect: Some(1),
         settings: Settings {
             shards: 16,
@@ -214,7 +214,7 @@ pub async fn leader(nodes: &[(Home, Node)]) -> usize {
 }
 
 pub fn create(id: u128) -> Command {
-    Command::CreateProvider {
+    Command::CreateProvider(CreateProvider {
         id: ProviderId(id),
         workspace: Workspace::default_workspace(),
         name: Name::new(format!("provider-{id}")).unwrap(),
@@ -222,7 +222,7 @@ pub fn create(id: u128) -> Command {
         config: BTreeMap::from([("note".to_owned(), "x".repeat(200))]),
         credentials: BTreeMap::new(),
         refreshes: Default::default(),
-    }
+    })
 }
 
 /// Creates a provider through `node`, and returns the answer.

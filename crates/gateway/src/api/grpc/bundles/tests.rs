@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use evermint_core::command::{Command, Done, StaticValue};
+use evermint_core::command::{
+    AttachProvider, Command, ConfigureRefresh, CreateProvider, CreateSandbox, DeleteSandbox,
+    DetachProvider, Done, SetRoute, StaticValue, UpdateProvider,
+};
 use evermint_core::credential::{RefreshConfig, Verdict};
 use evermint_core::id::{
     CredentialId, CredentialKey, Name, ProviderId, ProviderType, ReplicaId, SandboxId, Workspace,
@@ -58,7 +61,7 @@ impl Bench {
             fixed: id("FIXED"),
         };
         bench.create_provider("cloud", &bench.fixed);
-        bench.apply(Command::ConfigureRefresh {
+        bench.apply(Command::ConfigureRefresh(ConfigureRefresh {
             credential: bench.token.clone(),
             config: RefreshConfig::new(
                 Strategy::OAuth2ClientCredentials,
@@ -66,28 +69,28 @@ impl Bench {
             ),
             material: BTreeMap::new(),
             expires_at: None,
-        });
-        bench.apply(Command::CreateSandbox {
+        }));
+        bench.apply(Command::CreateSandbox(CreateSandbox {
             id: SANDBOX,
             workspace: Workspace::default_workspace(),
             name: Name::new("box").unwrap(),
             providers: vec![bench.token.provider],
             identity: None,
-        });
-        bench.apply(Command::SetRoute {
+        }));
+        bench.apply(Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
             name: Name::new("inference.local").unwrap(),
             provider: bench.token.provider,
             credential: Some(bench.token.key.clone()),
             model: "large".to_owned(),
             timeout_secs: 60,
-        });
+        }));
         bench
     }
 
     fn create_provider(&self, name: &str, credential: &CredentialId) {
         let value = self.sealed(credential, "fixed-value", None);
-        self.apply(Command::CreateProvider {
+        self.apply(Command::CreateProvider(CreateProvider {
             id: credential.provider,
             workspace: Workspace::default_workspace(),
             name: Name::new(name).unwrap(),
@@ -95,7 +98,7 @@ impl Bench {
             config: BTreeMap::from([("base_url".to_owned(), "https://api.example".to_owned())]),
             credentials: BTreeMap::from([(credential.key.clone(), value)]),
             refreshes: Default::default(),
-        });
+        }));
     }
 
     fn sealed(&self, id: &CredentialId, value: &str, expires_at: Option<UnixMs>) -> StaticValue {
@@ -114,13 +117,13 @@ impl Bench {
     }
 
     fn set_fixed(&self, value: StaticValue) -> Position {
-        self.apply(Command::UpdateProvider {
+        self.apply(Command::UpdateProvider(UpdateProvider {
             id: self.fixed.provider,
             expected_version: None,
             config: BTreeMap::new(),
             credentials: BTreeMap::from([(self.fixed.key.clone(), Some(value))]),
             expires_at: BTreeMap::new(),
-        })
+        }))
     }
 
     fn mint(&self, token: &str, lifetime: Duration) -> Position {
@@ -276,14 +279,14 @@ async fn a_route_of_a_provider_that_is_not_attached_is_in_no_bundle() {
     };
     bench.create_provider("other", &other);
     let route = |name: &str, provider: ProviderId| {
-        bench.apply(Command::SetRoute {
+        bench.apply(Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
             name: Name::new(name).unwrap(),
             provider,
             credential: None,
             model: "large".to_owned(),
             timeout_secs: 60,
-        })
+        }))
     };
     let names = |bundle: &v1::Bundle| {
         let routes = bundle.routes.iter().map(|route| route.name.clone());
@@ -295,18 +298,18 @@ async fn a_route_of_a_provider_that_is_not_attached_is_in_no_bundle() {
     let told = format!("{bundle:?}");
     assert!(!told.contains("OTHER") && !told.contains("other"), "{told}");
 
-    bench.apply(Command::AttachProvider {
+    bench.apply(Command::AttachProvider(AttachProvider {
         sandbox: SANDBOX,
         provider: other.provider,
         expected_version: None,
-    });
+    }));
     let both = bench.bundle().await;
     assert_eq!(names(&both), ["inference.local", "other.local"]);
-    bench.apply(Command::DetachProvider {
+    bench.apply(Command::DetachProvider(DetachProvider {
         sandbox: SANDBOX,
         provider: other.provider,
         expected_version: None,
-    });
+    }));
 
     // A route that moves to the other provider leaves the bundle, and sandboxes notice it.
     let moved = route("inference.local", other.provider);
@@ -345,13 +348,13 @@ async fn the_revision_changes_if_and_only_if_the_content_does() {
         (
             "an update without a change",
             |b| {
-                b.apply(Command::UpdateProvider {
+                b.apply(Command::UpdateProvider(UpdateProvider {
                     id: b.fixed.provider,
                     expected_version: None,
                     config: BTreeMap::new(),
                     credentials: BTreeMap::new(),
                     expires_at: BTreeMap::new(),
-                });
+                }));
             },
             true,
             false,
@@ -359,13 +362,13 @@ async fn the_revision_changes_if_and_only_if_the_content_does() {
         (
             "a setting",
             |b| {
-                b.apply(Command::UpdateProvider {
+                b.apply(Command::UpdateProvider(UpdateProvider {
                     id: b.fixed.provider,
                     expected_version: None,
                     config: BTreeMap::from([("region".to_owned(), Some("eu".to_owned()))]),
                     credentials: BTreeMap::new(),
                     expires_at: BTreeMap::new(),
-                });
+                }));
             },
             true,
             true,
@@ -381,11 +384,11 @@ async fn the_revision_changes_if_and_only_if_the_content_does() {
         (
             "a detached provider",
             |b| {
-                b.apply(Command::DetachProvider {
+                b.apply(Command::DetachProvider(DetachProvider {
                     sandbox: SANDBOX,
                     provider: b.fixed.provider,
                     expected_version: None,
-                });
+                }));
             },
             true,
             true,
@@ -487,15 +490,15 @@ async fn a_detached_provider_and_a_deleted_sandbox_are_gone_at_once() {
     bench.mint("t1", HOUR);
     let mut stream = bench.watch(v1::WatchBundleRequest::default()).await;
     assert_eq!(next_bundle(&mut stream).await.credentials.len(), 2);
-    bench.apply(Command::DetachProvider {
+    bench.apply(Command::DetachProvider(DetachProvider {
         sandbox: SANDBOX,
         provider: bench.token.provider,
         expected_version: None,
-    });
+    }));
     assert!(bench.bundle().await.credentials.is_empty());
     assert!(next_bundle(&mut stream).await.credentials.is_empty());
 
-    bench.apply(Command::DeleteSandbox { id: SANDBOX });
+    bench.apply(Command::DeleteSandbox(DeleteSandbox { id: SANDBOX }));
     let status = bench
         .get(v1::GetBundleRequest::default())
         .await
@@ -733,13 +736,13 @@ async fn every_one_of_a_thousand_watchers_is_given_the_new_bundle() {
     let mut streams = Vec::new();
     for n in 0..1000_u128 {
         let name = format!("box-{n}");
-        bench.apply(Command::CreateSandbox {
+        bench.apply(Command::CreateSandbox(CreateSandbox {
             id: SandboxId(n + 1000),
             workspace: Workspace::default_workspace(),
             name: Name::new(&name).unwrap(),
             providers: vec![bench.token.provider],
             identity: None,
-        });
+        }));
         let message = v1::WatchBundleRequest {
             sandbox: name,
             ..Default::default()
@@ -837,7 +840,7 @@ async fn report(
 fn early(bench: &Bench) -> usize {
     let log = bench.cluster.log();
     log.iter()
-        .filter(|c| matches!(c, Command::MintEarly { .. }))
+        .filter(|c| matches!(c, Command::MintEarly(_)))
         .count()
 }
 
@@ -913,14 +916,14 @@ async fn the_environment_has_a_revision_of_its_own() {
     assert_eq!(last.routes[0].base_url, "https://api.example");
 
     let route = |b: &Bench, model: &str| {
-        b.apply(Command::SetRoute {
+        b.apply(Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
             name: Name::new("inference.local").unwrap(),
             provider: b.token.provider,
             credential: Some(b.token.key.clone()),
             model: model.to_owned(),
             timeout_secs: 60,
-        })
+        }))
     };
     for (what, step, bundle_changes, environment_changes) in [
         ("a route", 0, true, false),
@@ -931,13 +934,13 @@ async fn the_environment_has_a_revision_of_its_own() {
         ("a failed mint", 5, false, false),
     ] {
         let expiry = |end: Option<UnixMs>| {
-            bench.apply(Command::UpdateProvider {
+            bench.apply(Command::UpdateProvider(UpdateProvider {
                 id: bench.fixed.provider,
                 expected_version: None,
                 config: BTreeMap::new(),
                 credentials: BTreeMap::new(),
                 expires_at: BTreeMap::from([(bench.fixed.key.clone(), end)]),
-            })
+            }))
         };
         match step {
             0 => drop(route(&bench, "small")),
@@ -967,13 +970,13 @@ async fn the_environment_has_a_revision_of_its_own() {
 async fn a_route_that_leads_nowhere_is_a_problem_and_the_others_are_served() {
     let bench = Bench::new();
     bench.mint("t1", HOUR);
-    bench.apply(Command::UpdateProvider {
+    bench.apply(Command::UpdateProvider(UpdateProvider {
         id: bench.fixed.provider,
         expected_version: None,
         config: BTreeMap::from([("base_url".to_owned(), None)]),
         credentials: BTreeMap::new(),
         expires_at: BTreeMap::new(),
-    });
+    }));
     let bundle = bench.bundle().await;
     assert_eq!(value(&bundle, "TOKEN").as_deref(), Ok("t1"));
     assert_eq!((bundle.routes.len(), &*bundle.routes[0].base_url), (1, ""));
@@ -1000,13 +1003,13 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
     // The sandbox becomes known while the call runs, and is not in the workspace of the request.
     bench.cluster.hold();
     let id = SandboxId(7);
-    bench.apply(Command::CreateSandbox {
+    bench.apply(Command::CreateSandbox(CreateSandbox {
         id,
         workspace: Workspace::default_workspace(),
         name: Name::new("new").unwrap(),
         providers: vec![bench.token.provider],
         identity: None,
-    });
+    }));
     let message = v1::GetBundleRequest {
         sandbox: id.to_string(),
         workspace: "team-a".to_owned(),

@@ -1,0 +1,503 @@
+//! The payload of each command. The names of the fields are part of the [stored format](crate::encoding).
+#![allow(missing_docs, reason = "the fields' types say what they are")]
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::admission::JoinTokenId;
+use crate::audit::{Origin, RefusedCalls};
+use crate::client::{ClientConfig, ClientSecret, Identity};
+use crate::credential::{Early, Reason, RefreshConfig};
+use crate::encoding;
+use crate::id::{
+    Attempt, AuthorizationEpoch, ClientId, CredentialId, CredentialKey, Generation, InstallationId,
+    Name, Position, ProfileId, ProviderId, ProviderType, ReplicaId, SandboxId, SessionId,
+    ShardEpoch, ShardId, SigningKeyId, TicketId, Workspace,
+};
+use crate::keys::{Resealed, Rewrapped};
+use crate::mint::{Failure, SealedMint};
+use crate::profile::{Profile, Scope};
+use crate::renewal::Renewal;
+use crate::revocation::RevocationId;
+use crate::secret::{DataKeyId, Sealed, WrappedKey};
+use crate::settings::Settings;
+use crate::time::UnixMs;
+
+/// The first command of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Bootstrap {
+    pub settings: Settings,
+    pub data_key: DataKeyId,
+    pub wrapped: WrappedKey,
+    pub installation: InstallationId,
+    pub peer_address: String,
+    pub api_address: String,
+}
+
+/// Assigns an id to a replica. For the same installation, it returns the same id and updates the
+/// addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RegisterReplica {
+    pub installation: InstallationId,
+    pub peer_address: String,
+    pub api_address: String,
+}
+
+/// Changes settings by their names.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeSettings {
+    pub changes: BTreeMap<String, u64>,
+}
+
+/// Removes a replica. Its id is never reused.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoveReplica {
+    pub replica: ReplicaId,
+}
+
+/// Moves shards. Refused if the placement has changed since `based_on`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AssignShards {
+    pub based_on: u64,
+    pub moves: Vec<(ShardId, ReplicaId, SessionId)>,
+}
+
+/// Creates a provider with all its credentials, or nothing. Refused if the name is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateProvider {
+    pub id: ProviderId,
+    pub workspace: Workspace,
+    pub name: Name,
+    pub kind: ProviderType,
+    pub config: BTreeMap<String, String>,
+    pub credentials: BTreeMap<CredentialKey, StaticValue>,
+    /// Credentials that are minted; their first mints are due at once.
+    pub refreshes: BTreeMap<CredentialKey, NewRefresh>,
+}
+
+/// Merges the changes; `None` deletes a key. Refused if `expected_version` is outdated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateProvider {
+    pub id: ProviderId,
+    pub expected_version: Option<u64>,
+    pub config: BTreeMap<String, Option<String>>,
+    pub credentials: BTreeMap<CredentialKey, Option<StaticValue>>,
+    /// Expiry of static values; `None` means no expiry.
+    pub expires_at: BTreeMap<CredentialKey, Option<UnixMs>>,
+}
+
+/// Refused while a sandbox, route or client uses the provider.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteProvider {
+    pub id: ProviderId,
+}
+
+/// Imports all profiles or none. Refused if the scope already contains one of them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportProfiles {
+    pub scope: Scope,
+    pub profiles: Vec<Profile>,
+}
+
+/// Replaces a profile. Refused if `expected_version` is outdated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateProfile {
+    pub scope: Scope,
+    pub profile: Profile,
+    pub expected_version: Option<u64>,
+}
+
+/// Refused while a provider uses the profile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteProfile {
+    pub scope: Scope,
+    pub id: ProfileId,
+}
+
+/// Starts a new authorization epoch. A running mint of the old one is void.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigureRefresh {
+    pub credential: CredentialId,
+    pub config: RefreshConfig,
+    pub material: BTreeMap<String, Sealed>,
+    /// The end of the value that is served now, if the operator gave one.
+    pub expires_at: Option<ValueEnd>,
+}
+
+/// Replaces secret material and keeps the rest, such as a refresh token. Makes the next mint due immediately.
+/// Refused during a mint: its failure could stop the refresh although the new material is correct.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceMaterial {
+    pub credential: CredentialId,
+    pub material: BTreeMap<String, Sealed>,
+    /// The expiries of all material.
+    pub material_ends: BTreeMap<String, UnixMs>,
+}
+
+/// Makes the next mint due immediately.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateCredential {
+    pub credential: CredentialId,
+}
+
+/// Deletes the material. The value stays until its expiry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteRefresh {
+    pub credential: CredentialId,
+}
+
+/// Creates or replaces an inference route. The provider must be in the same workspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetRoute {
+    pub workspace: Workspace,
+    pub name: Name,
+    pub provider: ProviderId,
+    pub credential: Option<CredentialKey>,
+    pub model: String,
+    pub timeout_secs: u64,
+}
+
+/// Changes nothing if the route does not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteRoute {
+    pub workspace: Workspace,
+    pub name: Name,
+}
+
+/// Refused if the name is used, or if two of the providers have the same credential key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateSandbox {
+    pub id: SandboxId,
+    pub workspace: Workspace,
+    pub name: Name,
+    pub providers: Vec<ProviderId>,
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub identity: Option<Identity>,
+}
+
+/// Changes nothing if the sandbox does not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteSandbox {
+    pub id: SandboxId,
+}
+
+/// Adds the credentials of a provider to a sandbox's bundle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AttachProvider {
+    pub sandbox: SandboxId,
+    pub provider: ProviderId,
+    pub expected_version: Option<u64>,
+}
+
+/// Removes the credentials of a provider from a sandbox's bundle.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DetachProvider {
+    pub sandbox: SandboxId,
+    pub provider: ProviderId,
+    pub expected_version: Option<u64>,
+}
+
+/// Requests the exclusive right to run one mint. Refused if the owner's view of the credential is outdated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GrantTicket {
+    pub credential: CredentialId,
+    pub ticket: TicketId,
+    pub owner: ReplicaId,
+    pub session: SessionId,
+    pub shard_epoch: ShardEpoch,
+    pub epoch: AuthorizationEpoch,
+    pub expected_generation: Generation,
+    /// The number of tickets granted before this one, so that a delayed duplicate never matches.
+    pub expected_attempt: Attempt,
+    pub reason: Reason,
+    /// How long the owner works under the ticket, by the settings that it knows.
+    pub budget_ms: u64,
+}
+
+/// Accepted while the ticket is the current one, or the one in doubt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CommitMint {
+    pub credential: CredentialId,
+    pub ticket: TicketId,
+    pub mint: SealedMint,
+}
+
+/// Ends a ticket without a value. The class of the failure decides when the next mint is due.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailMint {
+    pub credential: CredentialId,
+    pub ticket: TicketId,
+    pub failure: Failure,
+}
+
+/// Proposed only by the Raft leader.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExpireTicket {
+    pub credential: CredentialId,
+    pub ticket: TicketId,
+}
+
+/// Proposed when the owner knows that no request was sent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AbandonTicket {
+    pub credential: CredentialId,
+    pub ticket: TicketId,
+}
+
+/// Adds a key that signs all new sandbox tokens. Refused unless `replaces` is the current key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddSigningKey {
+    pub id: SigningKeyId,
+    pub replaces: Option<SigningKeyId>,
+    pub public: Vec<u8>,
+    pub private: Sealed,
+    /// Removes the older keys at once, which invalidates all tokens that they signed.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub revoke: bool,
+}
+
+/// Invalidates all tokens of the sandbox.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeSandboxTokens {
+    pub id: SandboxId,
+}
+
+/// A sandbox requests a mint before it is due. The frequency is limited.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MintEarly {
+    pub credential: CredentialId,
+    /// The generation of the sandbox's value.
+    pub generation: Generation,
+    pub early: Early,
+}
+
+/// Sets the cluster CA. Refused if there is one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddAuthority {
+    pub certificate: Vec<u8>,
+    pub key: Sealed,
+}
+
+/// Stores a token that lets one replica join.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateJoinToken {
+    pub id: JoinTokenId,
+    pub lifetime_ms: u64,
+}
+
+/// Uses a join token and assigns a replica id. A repeated request of the same installation with the
+/// same key returns the same id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdmitReplica {
+    pub token: JoinTokenId,
+    pub installation: InstallationId,
+    /// SHA-256 of the joining replica's public key.
+    pub key: [u8; 32],
+    pub peer_address: String,
+    pub api_address: String,
+}
+
+/// Deletes a provider and revokes its grants at issuers that support it. Refused if none does, and
+/// in the same cases as a deletion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeProvider {
+    pub id: ProviderId,
+}
+
+/// Deletes a refresh and revokes its grant. Refused if its issuer does not support it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeRefresh {
+    pub credential: CredentialId,
+}
+
+/// Makes the next mint due immediately, and revokes the current value some time after the new one
+/// was committed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RevokeValue {
+    pub credential: CredentialId,
+    pub grace_ms: u64,
+}
+
+/// Claims an attempt to revoke at the issuer, and counts it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClaimRevocation {
+    pub revocation: RevocationId,
+    pub owner: ReplicaId,
+    pub session: SessionId,
+    pub shard_epoch: ShardEpoch,
+    /// The number of earlier attempts, so that a delayed duplicate never matches.
+    pub expected_tries: u32,
+}
+
+/// The result of an attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettleRevocation {
+    pub revocation: RevocationId,
+    pub tries: u32,
+    pub failure: Option<Failure>,
+}
+
+/// Adds the next data key, which seals all new values. It must be wrapped with the same KEK as the
+/// newest one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AddDataKey {
+    pub id: DataKeyId,
+    pub wrapped: WrappedKey,
+}
+
+/// Wraps all data keys with another KEK. Refused if one of them has changed, or a replica was
+/// registered since.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RewrapDataKeys {
+    /// The id of the next replica, to detect new ones.
+    pub joined: u64,
+    pub keys: Vec<Rewrapped>,
+}
+
+/// Replaces secrets by the same secrets under a newer data key. Skips those that have changed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reseal {
+    pub items: Vec<Resealed>,
+}
+
+/// Records groups of denied calls.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRefusals {
+    pub calls: Vec<(Origin, RefusedCalls)>,
+}
+
+/// An operator received a secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordAccess {
+    pub sandbox: SandboxId,
+    pub access: Access,
+}
+
+/// Lets the cluster use the features of a [level](crate::version). Replicas that do not know it
+/// stop here. Proposed by the leader alone, once every replica knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RaiseFeatureLevel {
+    pub level: u32,
+}
+
+/// Registers a client of the OAuth token endpoint. Refused if the name is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateClient {
+    pub id: ClientId,
+    pub workspace: Workspace,
+    pub name: Name,
+    pub config: ClientConfig,
+}
+
+/// Adds a secret, and ends the one before it after `keep_old_ms`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotateClientSecret {
+    pub id: ClientId,
+    pub secret: ClientSecret,
+    pub keep_old_ms: u64,
+}
+
+/// Changes nothing if the client does not exist.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteClient {
+    pub id: ClientId,
+}
+
+/// An operator read the live token of a credential, or a stored response of its issuer.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordTokenRead {
+    pub credential: CredentialId,
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub is_response: bool,
+}
+
+/// Records how far the cluster clock is ahead of real time. Proposed by the leader alone.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CorrectClock {
+    pub ahead_ms: u64,
+}
+
+/// An operator chooses the replicas that vote. Without any, the leader chooses them again.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChooseVoters {
+    pub voters: BTreeSet<ReplicaId>,
+}
+
+/// Begins the change to another cluster CA. Refused during another change.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceAuthority {
+    pub certificate: Vec<u8>,
+    pub key: Sealed,
+}
+
+/// Does the next step of the change, if the newest one was at this position. Proposed by the leader alone, once
+/// all replicas have applied that step.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AdvanceAuthority {
+    pub position: Position,
+}
+
+/// A sandbox renewed its token.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordRenewal {
+    pub sandbox: SandboxId,
+    pub renewal: Renewal,
+}
+
+/// A command that only the pretended next version knows.
+#[cfg(feature = "next-version")]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetNext {
+    pub value: u64,
+}
+
+/// A secret that an operator received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Access {
+    /// The live tokens of a sandbox.
+    BundleRead,
+    /// A token by which a sandbox logs in.
+    TokenIssued,
+}
+
+/// A static value of a credential.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StaticValue {
+    /// The value.
+    pub sealed: Sealed,
+    /// The expiry, if there is one.
+    pub expires_at: Option<UnixMs>,
+}
+
+/// The refresh of a credential of a new provider.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewRefresh {
+    /// The public part.
+    pub config: RefreshConfig,
+    /// Sealed secret material by name.
+    pub material: BTreeMap<String, Sealed>,
+}
+
+/// The end of a value, as an operator gives it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ValueEnd {
+    Never,
+    At(UnixMs),
+}
+
+impl ValueEnd {
+    /// `None` for a value without an end.
+    pub fn time(self) -> Option<UnixMs> {
+        match self {
+            Self::Never => None,
+            Self::At(end) => Some(end),
+        }
+    }
+}
+
+impl From<Option<UnixMs>> for ValueEnd {
+    fn from(end: Option<UnixMs>) -> Self {
+        end.map_or(Self::Never, Self::At)
+    }
+}
