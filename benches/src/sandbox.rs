@@ -22,7 +22,6 @@ const KEY: &str = "TOKEN";
 /// About what a real token weighs.
 const TOKEN_BYTES: usize = 900;
 
-/// The sandbox.
 pub(crate) struct Sandbox {
     channel: Channel,
     /// Its bundle as it is sent.

@@ -66,13 +66,13 @@ struct Stored {
     file: String,
 }
 
-/// An error of the journal.
+/// Why the journal cannot be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum JournalError {
     /// The directory or a file cannot be read.
     #[error("cannot read the mint journal {path}: {source}")]
     Read {
-        /// The path.
+        /// The directory or file that failed.
         path: PathBuf,
         /// The error of the operating system.
         source: io::Error,
@@ -83,9 +83,9 @@ pub enum JournalError {
         "the mint journal {path} is damaged ({problem}), so this replica cannot tell which of its mints were sent; keep the data directory, and see \"A damaged replica\" in docs/operations.md"
     )]
     Damaged {
-        /// The path.
+        /// The damaged file.
         path: PathBuf,
-        /// The problem.
+        /// The check that failed.
         problem: &'static str,
     },
 }

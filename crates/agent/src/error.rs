@@ -17,7 +17,7 @@ pub enum Error {
     /// The address is in use or does not exist on this machine.
     #[error("cannot listen on {address}: {source}")]
     Listen {
-        /// The address.
+        /// As configured for the listener.
         address: SocketAddr,
         /// The error of the operating system.
         source: std::io::Error,
@@ -27,7 +27,7 @@ pub enum Error {
     State {
         /// The file or directory.
         path: PathBuf,
-        /// The problem.
+        /// The cause, as text for the operator.
         problem: String,
     },
     /// No gateway has sent a bundle.

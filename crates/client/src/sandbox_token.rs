@@ -80,7 +80,6 @@ pub(crate) struct TokenRenewer {
     /// The content of the file when it was last read or written.
     seen: Option<Secret>,
     state: Weak<ClientState>,
-    /// Timeout of one renewal.
     renewal_timeout: Duration,
     clock: Arc<dyn Clock>,
     jitter: Jitter,

@@ -39,7 +39,7 @@ pub struct Authority {
 pub struct AuthorityChange {
     /// The log position of the newest step.
     pub position: Position,
-    /// The step.
+    /// How far the change has progressed.
     pub step: AuthorityStep,
 }
 
@@ -131,7 +131,7 @@ pub enum BadJoinToken {
 pub struct JoinTicket {
     /// SHA-256 of the CA certificate.
     pub authority: [u8; 32],
-    /// The token.
+    /// The secret that a joining replica presents.
     pub token: Secret,
 }
 

@@ -98,9 +98,9 @@ pub struct AuditRecord {
 pub enum AuditEvent {
     /// A mint has ended.
     Mint {
-        /// The credential.
+        /// The credential that the mint was for.
         credential: CredentialId,
-        /// The ticket.
+        /// Identifies the mint.
         ticket: TicketId,
         /// The replica that ran the mint.
         replica: ReplicaId,
@@ -123,7 +123,7 @@ pub enum AuditEvent {
     },
     /// A revocation has ended, and its material was deleted.
     Revocation {
-        /// The credential.
+        /// The credential whose grant or token was to be revoked.
         credential: CredentialId,
         /// The revoked target.
         target: Target,

@@ -14,7 +14,7 @@ use crate::time::UnixMs;
 /// The objects that determine one sandbox's bundle.
 #[derive(Clone, Debug)]
 pub struct Inputs {
-    /// The sandbox.
+    /// The reader of the bundle.
     pub sandbox: Arc<Sandbox>,
     /// The newest log position that changed one of the objects. Never decreases for a sandbox.
     pub generation: Position,
@@ -27,9 +27,9 @@ pub struct Inputs {
 /// A route and its provider.
 #[derive(Clone, Debug)]
 pub struct RouteInput {
-    /// The route.
+    /// As stored in the state.
     pub route: Arc<Route>,
-    /// The provider.
+    /// The provider that the route points to.
     pub provider: Arc<Provider>,
     /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is none.
     pub profile: Option<Arc<CustomProfile>>,
@@ -40,7 +40,7 @@ pub struct RouteInput {
 /// An attached provider with its credentials.
 #[derive(Clone, Debug)]
 pub struct AttachedInput {
-    /// The provider.
+    /// As stored in the state.
     pub provider: Arc<Provider>,
     /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is none.
     pub profile: Option<Arc<CustomProfile>>,

@@ -39,7 +39,7 @@ pub struct Client {
     pub id: ClientId,
     /// The scope of its name, and the workspace of its providers.
     pub workspace: Workspace,
-    /// The name.
+    /// Unique within the workspace.
     pub name: Name,
     /// The operator's configuration.
     pub config: ClientConfig,
@@ -65,7 +65,7 @@ pub struct ClientConfig {
 /// Credentials that a client may read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binding {
-    /// The provider.
+    /// The provider that contains the credentials.
     pub provider: ProviderId,
     /// The key of one credential; `None` for all credentials of the provider.
     pub key: Option<CredentialKey>,
@@ -91,7 +91,7 @@ pub enum Login {
     Identity(Identity),
 }
 
-/// A secret of a client.
+/// The stored form of a generated secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientSecret {
     /// SHA-256 of the secret. Secrets are generated with 256 random bits, so they cannot be guessed

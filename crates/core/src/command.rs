@@ -26,7 +26,7 @@ pub struct Proposal {
     pub request: RequestId,
     /// The caller; `None` for actions of the cluster itself.
     pub by: Option<Origin>,
-    /// The command.
+    /// The requested change.
     pub command: Command,
 }
 
@@ -296,7 +296,7 @@ pub enum Refusal {
     /// Two providers of a sandbox have the same credential key.
     #[error("credential {key} already comes from provider {provider}")]
     KeyCollision {
-        /// The key.
+        /// The key that both providers have.
         key: CredentialKey,
         /// The other provider.
         provider: Name,
@@ -352,7 +352,7 @@ pub enum Refusal {
     /// The refresh is stopped until an operator corrects it.
     #[error("the refresh is stopped until it is reconfigured")]
     Stopped,
-    /// The ticket is not the current one.
+    /// The ticket has ended, or was never granted.
     #[error("the ticket is not current")]
     TicketNotCurrent,
     /// The refresh has no revocation endpoint.
@@ -448,6 +448,6 @@ impl std::fmt::Display for Kind {
 pub struct Answer {
     /// The position at which the command was applied first.
     pub position: Position,
-    /// The outcome.
+    /// Returned again for a repeated proposal.
     pub outcome: Outcome,
 }

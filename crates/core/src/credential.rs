@@ -249,7 +249,7 @@ pub struct LostMint {
 /// The outcome of the newest ticket, to answer repeated commands.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settled {
-    /// The ticket.
+    /// Identifies the mint that ended.
     pub ticket: TicketId,
     /// The outcome.
     pub end: TicketEnd,
@@ -340,7 +340,7 @@ impl Reason {
 /// The status of a refresh. Cause and remedy have one line each.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Health {
-    /// The verdict.
+    /// The status that operators see.
     pub verdict: Verdict,
     /// The cause; empty without a problem. Contains no secret.
     pub cause: String,

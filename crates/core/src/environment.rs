@@ -31,9 +31,9 @@ pub struct Environment {
 /// One credential in the environment.
 #[derive(Clone, Debug)]
 pub struct SecretPart {
-    /// The provider.
+    /// The attached provider that contains the credential.
     pub provider: Arc<Provider>,
-    /// The credential.
+    /// The source of the value.
     pub credential: Arc<Credential>,
     /// The credential's variables ordered by name, with or without a value.
     pub variables: Vec<Variable>,
@@ -61,7 +61,7 @@ pub struct Plain {
     pub provider: String,
     /// The name of the variable.
     pub key: String,
-    /// The value.
+    /// Not secret.
     pub value: String,
 }
 

@@ -131,7 +131,7 @@ name!(
     "ASCII letters and digits, then also '-', '_' and '.'"
 );
 name!(
-    /// The id of a profile.
+    /// Names a profile within its scope.
     ProfileId, max 64, first |c| c.is_ascii_lowercase() || c.is_ascii_digit(),
     rest |c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-',
     "lower-case ASCII letters and digits, then also '-'"
@@ -233,7 +233,7 @@ uuid_id!(
     SigningKeyId
 );
 uuid_id!(
-    /// A sandbox token.
+    /// Distinguishes the tokens of a sandbox.
     SandboxTokenId
 );
 
@@ -312,9 +312,9 @@ impl fmt::Display for Position {
 /// One key of one provider.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CredentialId {
-    /// The provider.
+    /// The provider that contains the credential.
     pub provider: ProviderId,
-    /// The key.
+    /// Unique within the provider.
     pub key: CredentialKey,
 }
 

@@ -26,14 +26,14 @@ pub const RESEAL_MAX: usize = 256;
 pub enum Place {
     /// One output of a credential.
     Value {
-        /// The credential.
+        /// The record that stores the output.
         credential: CredentialId,
         /// The name of the output.
         output: CredentialKey,
     },
     /// One item of a refresh's secret material.
     Material {
-        /// The credential.
+        /// The record that stores the material.
         credential: CredentialId,
         /// The material's name.
         name: String,
@@ -44,14 +44,14 @@ pub enum Place {
     Authority,
     /// One item of material that a revocation needs.
     RevokedMaterial {
-        /// The revocation.
+        /// The record that stores the material.
         revocation: RevocationId,
         /// The material's name.
         name: String,
     },
     /// A token that will be revoked.
     RevokedToken {
-        /// The revocation.
+        /// The record that stores the token.
         revocation: RevocationId,
         /// The index of the token; the oldest is first.
         index: usize,

@@ -34,9 +34,9 @@ pub type Admission = Box<dyn Any + Send>;
 /// The input of one mint.
 #[derive(Clone)]
 pub struct MintOrder {
-    /// The credential.
+    /// The credential that receives the token.
     pub credential: CredentialId,
-    /// The ticket.
+    /// The right to run this mint.
     pub ticket: TicketId,
     /// Strategy, endpoints and public material.
     pub config: RefreshConfig,
@@ -133,7 +133,7 @@ impl SealedMint {
 /// The input of one revocation.
 #[derive(Clone)]
 pub struct RevokeOrder {
-    /// The credential.
+    /// The credential whose grant or token is revoked.
     pub credential: CredentialId,
     /// Strategy and endpoints.
     pub config: RefreshConfig,

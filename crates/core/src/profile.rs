@@ -175,7 +175,7 @@ impl Auth {
 /// One way to mint a credential, with defaults for the refresh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefreshSpec {
-    /// The strategy.
+    /// How tokens are minted.
     pub strategy: Strategy,
     /// The token endpoint.
     pub token_url: TokenUrl,
@@ -271,7 +271,7 @@ pub enum Format {
     Segment,
     /// A label of a host name or a part of one: letters, digits and `-`.
     Label,
-    /// A UUID.
+    /// A UUID, such as the id of a tenant.
     Uuid,
     /// A host name that the operator selects.
     Host,

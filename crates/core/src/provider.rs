@@ -34,7 +34,7 @@ pub struct Provider {
     pub id: ProviderId,
     /// The scope of its name.
     pub workspace: Workspace,
-    /// The name.
+    /// Unique within the workspace.
     pub name: Name,
     /// The provider type; never changes.
     pub kind: ProviderType,
@@ -55,7 +55,7 @@ pub struct Provider {
 pub struct Route {
     /// The scope of its name.
     pub workspace: Workspace,
-    /// The name.
+    /// Unique within the workspace.
     pub name: Name,
     /// The provider of the credential.
     pub provider: ProviderId,
@@ -78,7 +78,7 @@ pub struct Sandbox {
     pub id: SandboxId,
     /// The scope of its name, and the workspace of its routes.
     pub workspace: Workspace,
-    /// The name.
+    /// Unique within the workspace.
     pub name: Name,
     /// The attached providers in the order of attachment.
     pub providers: Vec<ProviderId>,

@@ -28,7 +28,7 @@ pub struct Renewal {
 pub struct ChainEnd {
     /// When an operator issued the first token of the chain.
     pub issued: UnixMs,
-    /// The token.
+    /// The token that the holder is expected to renew next.
     pub token: SandboxTokenId,
     /// Whether the second holder was reported.
     pub is_reported: bool,

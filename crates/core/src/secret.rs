@@ -57,7 +57,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The id of a data key.
+/// Numbers the data keys in the order of their creation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct DataKeyId(pub u32);
 
@@ -77,7 +77,7 @@ pub struct Sealed {
 pub struct SealId {
     /// The data key.
     pub key: DataKeyId,
-    /// The nonce.
+    /// Random for each encryption.
     pub nonce: [u8; 12],
 }
 

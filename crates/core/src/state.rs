@@ -178,7 +178,7 @@ pub struct Replica {
     pub peer_address: String,
     /// The address for clients: a URL.
     pub api_address: String,
-    /// When it joined.
+    /// The time of its first registration.
     pub joined_at: UnixMs,
 }
 

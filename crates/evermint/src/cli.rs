@@ -94,7 +94,7 @@ enum Command {
 
 /// The context of client commands.
 pub struct Client {
-    /// The gateways.
+    /// The replicas that the command may call.
     pub gateways: Gateways,
     /// The workspace of names.
     pub workspace: String,

@@ -50,7 +50,7 @@ const PAGE: u32 = 1000;
 /// One object.
 #[derive(Args, Debug)]
 pub struct GetArgs {
-    /// Its name.
+    /// Name within the workspace.
     name: String,
     #[command(flatten)]
     read: ReadArgs,
@@ -82,7 +82,7 @@ impl ListArgs {
 
 #[derive(Args, Debug)]
 pub struct DeleteArgs {
-    /// Their names.
+    /// Names within the workspace.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }

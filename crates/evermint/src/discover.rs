@@ -85,7 +85,7 @@ impl Machine for Here {
 /// A way to mint a credential with the found data.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Grant {
-    /// The strategy.
+    /// The strategy that accepts the data.
     pub strategy: Strategy,
     /// Secret material.
     pub secret: BTreeMap<String, String>,

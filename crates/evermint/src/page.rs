@@ -62,7 +62,7 @@ impl Cell {
         Self::new("-", Tone::Dim)
     }
 
-    /// The text.
+    /// The content without colors.
     pub fn text(&self) -> &str {
         &self.text
     }

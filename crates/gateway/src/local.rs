@@ -37,7 +37,7 @@ pub type LocalChannel = InterceptedService<Routes, LocalClient>;
 /// The client for which this process calls the API.
 #[derive(Clone)]
 pub struct LocalClient {
-    /// Its address.
+    /// The remote end of its connection.
     pub address: SocketAddr,
     /// Its login, if it has one.
     pub login: Option<Login>,

@@ -155,7 +155,7 @@ pub enum ControlError {
 pub struct RaftStatus {
     /// The role of this replica.
     pub role: Role,
-    /// The term.
+    /// The newest Raft term that the replica knows.
     pub term: u64,
     /// The leader, if it knows one.
     pub leader: Option<ReplicaId>,
@@ -176,7 +176,7 @@ pub struct RaftStatus {
 /// The status of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peer {
-    /// Its session.
+    /// Changes with each start of its process.
     pub session: Option<SessionId>,
     /// Log entries that it lacks.
     pub lag: Option<u64>,

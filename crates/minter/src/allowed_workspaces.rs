@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub enum AllowedWorkspace {
     /// All workspaces.
     All,
-    /// This one.
+    /// Only the named workspace.
     One(Workspace),
 }
 

@@ -23,7 +23,7 @@ struct Resource {
 pub struct Issuer {
     /// The page where users log in.
     pub authorization_endpoint: String,
-    /// The token endpoint.
+    /// The URL for token requests.
     pub token_endpoint: String,
     /// The endpoint for logins on another device; empty if there is none.
     #[serde(default)]

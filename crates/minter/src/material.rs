@@ -17,7 +17,7 @@ pub const MATERIAL_MAX: usize = 64 * 1024;
 /// The material that a strategy accepts.
 #[derive(Clone, Copy, Debug)]
 pub struct MaterialSchema {
-    /// The strategy.
+    /// Named in error messages.
     pub strategy: Strategy,
     /// The fields in the order of a form. Strategies share some parts.
     pub parts: &'static [&'static [MaterialField]],

@@ -136,7 +136,7 @@ const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// A complete response.
 pub struct Answer {
-    /// Its status.
+    /// May be an error status.
     pub status: StatusCode,
     /// Its header fields.
     pub headers: HeaderMap,
@@ -166,14 +166,14 @@ pub enum NoAnswer {
     Refused(EndpointRefused),
     /// Nothing was sent, and nothing will be.
     Unsent {
-        /// The cause.
+        /// One line for the operator.
         cause: String,
         /// When to retry, if that is known.
         retry_after: Option<Duration>,
     },
     /// The request was sent, but there was no complete response.
     Lost {
-        /// The cause.
+        /// One line for the operator.
         cause: String,
     },
 }

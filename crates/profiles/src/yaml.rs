@@ -22,14 +22,14 @@ pub const DOCUMENTS_MAX: usize = 64;
 pub struct Node {
     /// The line where it begins, from 1.
     pub line: usize,
-    /// The value.
+    /// The parsed content.
     pub value: Value,
 }
 
 /// A parsed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value {
-    /// A scalar.
+    /// A text, number, boolean or null, not interpreted yet.
     Scalar {
         /// The text without quotes and escapes.
         text: String,

@@ -7,7 +7,7 @@ pub mod json;
 
 /// The request of a method without streams.
 pub trait Method: prost::Message + Clone + 'static {
-    /// The response.
+    /// The message that the method returns.
     type Response: prost::Message + Default + 'static;
     /// The path of the method in HTTP/2.
     const PATH: &'static str;

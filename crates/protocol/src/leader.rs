@@ -46,7 +46,6 @@ struct Leadership {
     wake: Option<MonoMs>,
 }
 
-/// An open ticket.
 #[derive(Clone, Copy, Debug)]
 struct OpenTicket {
     ticket: TicketId,

@@ -43,7 +43,6 @@ const MAGIC: &[u8; 8] = b"evmguard";
 pub(crate) struct Claims {
     /// The layout of the store.
     pub(crate) format: u32,
-    /// The vote.
     pub(crate) vote: Option<Ballot>,
     /// The last entry, stored or purged.
     pub(crate) last: Option<Mark>,

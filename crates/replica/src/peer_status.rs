@@ -95,10 +95,10 @@ impl Backups {
     }
 }
 
-/// The status of one replica.
+/// The content of a replica's newest heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaStatus {
-    /// Its session.
+    /// Changes with each start of its process.
     pub session: SessionId,
     /// Time since its last heartbeat to the leader.
     pub age: Duration,

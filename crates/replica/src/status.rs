@@ -19,7 +19,7 @@ use crate::peer_status::ReplicaStatus;
 pub struct Status {
     /// Its id.
     pub replica: ReplicaId,
-    /// Its session.
+    /// Changes with each start of the process.
     pub session: SessionId,
     /// Its Raft role.
     pub role: Role,

@@ -34,7 +34,6 @@ pub(crate) struct Views {
 pub(crate) struct Applied {
     /// The newest log entry in it.
     pub(crate) index: Option<u64>,
-    /// The state.
     pub(crate) state: Arc<State>,
 }
 

@@ -11,14 +11,14 @@ use evermint_core::keys::Place;
 pub enum Context<'a> {
     /// One output of a credential.
     Value {
-        /// The credential.
+        /// The record that stores the output.
         credential: &'a CredentialId,
         /// The output's name.
         output: &'a CredentialKey,
     },
     /// One item of a credential's secret material.
     Material {
-        /// The credential.
+        /// The record that stores the material.
         credential: &'a CredentialId,
         /// The material's name.
         name: &'a str,

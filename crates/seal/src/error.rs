@@ -45,7 +45,7 @@ pub enum Error {
     KekMalformed {
         /// The source of the KEK.
         origin: String,
-        /// The problem.
+        /// Contains no part of the key.
         problem: &'static str,
     },
     /// The data key was wrapped with another KEK.
@@ -54,7 +54,7 @@ pub enum Error {
         data_key.0
     )]
     WrongKek {
-        /// The data key.
+        /// The key that cannot be unwrapped.
         data_key: DataKeyId,
         /// The name of the KEK that wrapped the data key.
         expected: String,

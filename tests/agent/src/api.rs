@@ -35,11 +35,11 @@ pub type Judge = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + 
 /// A recorded request.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Its method.
+    /// Such as `POST`.
     pub method: String,
     /// Its path and query.
     pub path: String,
-    /// Its headers.
+    /// As the API received them.
     pub headers: HeaderMap,
     /// Its body, if it is JSON.
     pub body: Value,

@@ -37,7 +37,7 @@ pub async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
 /// An agent that runs in this process, with its own state directory.
 #[derive(Debug)]
 pub struct Running {
-    /// The agent.
+    /// Already started.
     pub agent: Agent,
     /// The client that follows the agent's bundle.
     pub client: Client,

@@ -36,7 +36,7 @@ pub struct Line {
     pub at: Nanos,
     /// The same time by the wall clock, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// The event.
+    /// The recorded observation.
     #[serde(flatten)]
     pub event: Event,
 }
@@ -49,7 +49,7 @@ pub enum Event {
     Run(Run),
     /// A phase of the run begins.
     Phase {
-        /// The phase.
+        /// The phase that begins.
         phase: Phase,
     },
 
@@ -120,7 +120,7 @@ pub enum Event {
     ReadFailed {
         /// Name of the sandbox.
         sandbox: String,
-        /// The reader.
+        /// The name of the reader that failed.
         reader: String,
         /// How the sandbox reads.
         way: Way,
@@ -132,7 +132,7 @@ pub enum Event {
 
     /// An issuer created a grant for one credential.
     Granted {
-        /// The issuer.
+        /// The creator of the grant.
         issuer: Issuer,
         /// The client; it has only this grant.
         client: String,
@@ -144,7 +144,7 @@ pub enum Event {
     /// A token request as its issuer recorded it. Written when the request is over, and at the end of the
     /// run.
     Mint {
-        /// The issuer.
+        /// The source of the record.
         issuer: Issuer,
         /// When the request's head arrived, by the harness's clock.
         arrived: Nanos,
@@ -157,9 +157,9 @@ pub enum Event {
     },
     /// The harness revoked a grant at the issuer, as a person who withdraws consent does.
     Revoked {
-        /// The issuer.
+        /// The creator of the grant.
         issuer: Issuer,
-        /// The client.
+        /// The client id of the grant.
         client: String,
     },
 
@@ -180,7 +180,7 @@ pub enum Event {
     FaultBites {
         /// Number of the fault.
         fault: FaultId,
-        /// The evidence.
+        /// The observed effect, for the report.
         evidence: String,
     },
     /// The fault did not take effect: the run has failed.
@@ -225,7 +225,7 @@ pub enum Event {
     Leads {
         /// The leader; absent if there is none.
         replica: Option<Place>,
-        /// Its term.
+        /// The Raft term after the change.
         term: u64,
     },
     /// How fast the cluster recovered after a replica with an open mint was killed.
@@ -279,9 +279,9 @@ pub enum Event {
     },
     /// Final state: a token family by its issuer's records.
     FinalFamily {
-        /// The issuer.
+        /// The source of the record.
         issuer: Issuer,
-        /// The client.
+        /// The client id of the grant.
         client: String,
         /// The issuer's id of the family.
         grant: String,
@@ -351,7 +351,7 @@ pub enum Phase {
     Final,
 }
 
-/// An issuer.
+/// Selects one of the two issuers of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Issuer {
@@ -495,7 +495,7 @@ pub enum Answer {
 /// The final state of a provider.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Provider {
-    /// Its version.
+    /// Grows with each change.
     pub version: u64,
     /// The register's value, or the last number that was set.
     pub n: Option<u64>,
@@ -527,7 +527,7 @@ pub struct AuditedMint {
     pub at_ms: u64,
     /// Name of the provider; empty if it was deleted since.
     pub provider: String,
-    /// Id of the provider.
+    /// Differs between providers that had the same name.
     pub provider_id: String,
     /// Key of the credential.
     pub key: String,

@@ -61,13 +61,13 @@ pub struct Operator {
 
 /// How a credential is minted.
 pub struct Minting<'a> {
-    /// The provider.
+    /// The name of the credential's provider.
     pub provider: &'a str,
     /// The credential.
     pub key: &'a str,
-    /// Its grant.
+    /// The source of the material.
     pub grant: &'a Grant,
-    /// The issuer.
+    /// The creator of the grant.
     pub issuer: Issuer,
     /// Whether a used refresh token still works.
     pub replay_safe: bool,

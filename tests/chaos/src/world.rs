@@ -34,9 +34,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// A credential that exists for the whole run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Credential {
-    /// Its provider.
+    /// The name of its provider.
     pub provider: String,
-    /// Its key.
+    /// Unique within the provider.
     pub key: String,
     /// Its client at the issuer.
     pub client: String,
@@ -143,7 +143,7 @@ impl World {
         }
     }
 
-    /// An issuer.
+    /// Returns the handle of a running issuer.
     pub fn issuer(&self, issuer: Issuer) -> &Idp {
         match issuer {
             Issuer::Strict => &self.strict,

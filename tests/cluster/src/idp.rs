@@ -66,9 +66,9 @@ pub struct Grant {
 /// The token family of a grant, by the issuer's records.
 #[derive(Clone, Debug, Deserialize)]
 pub struct Family {
-    /// The grant.
+    /// Assigned by the issuer.
     pub grant_id: String,
-    /// Its client.
+    /// The client id of the grant.
     pub client: String,
     /// Number of mints.
     pub generation: u64,

@@ -42,7 +42,7 @@ impl Default for Mints {
 pub struct Refreshing {
     /// Its provider's name.
     pub provider: String,
-    /// Its key.
+    /// Unique within the provider.
     pub key: String,
     /// Its grant at the issuer.
     pub grant: Grant,

@@ -199,7 +199,7 @@ pub enum ExpiresIn {
     Number,
     /// `"3600"`
     Text,
-    /// `null`
+    /// The JSON value `null`.
     Null,
     /// The member is missing.
     Absent,

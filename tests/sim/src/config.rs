@@ -12,7 +12,7 @@ pub type Slot = usize;
 /// Everything that follows from the seed before the run starts.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// The seed.
+    /// Reproduces the run.
     pub seed: u64,
     /// Number of replicas.
     pub replicas: usize,
@@ -58,7 +58,7 @@ pub struct Config {
 /// How a credential is minted, and how its issuer behaves.
 #[derive(Clone, Copy, Debug)]
 pub struct Grant {
-    /// The strategy.
+    /// Configured in the refresh.
     pub strategy: Strategy,
     /// The issuer's retry safety, which the credential's configuration repeats.
     pub replay: ReplayPolicy,
@@ -158,7 +158,7 @@ pub enum Fault {
     },
     /// The fault happens to the replica whose mint reaches the step next.
     At {
-        /// The step.
+        /// The point of the mint that triggers the fault.
         step: Step,
         /// The fault; its slot is replaced by the one of the mint.
         then: Box<Fault>,

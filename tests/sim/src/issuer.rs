@@ -16,7 +16,7 @@ pub(crate) type Family = u64;
 /// One refresh token: the `serial`-th of its family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct RefreshToken {
-    /// Its family.
+    /// Shared by all refresh tokens of one grant.
     pub family: Family,
     /// Its position in the chain.
     pub serial: u64,
@@ -79,9 +79,9 @@ pub(crate) struct Chain {
 /// A request, as the issuer sees it.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    /// The credential.
+    /// The credential that the mint is for.
     pub credential: CredentialId,
-    /// The ticket.
+    /// Identifies the mint.
     pub ticket: TicketId,
     /// The machine that sent it.
     pub slot: Slot,
@@ -109,7 +109,6 @@ pub(crate) enum Verdict {
     },
 }
 
-/// The issuer.
 #[derive(Debug, Default)]
 pub(crate) struct Issuer {
     /// All families.

@@ -34,7 +34,6 @@ const HEARTBEAT: u64 = 400;
 /// How often a replica looks for open tickets of its earlier sessions, in milliseconds.
 const RECOVERY: u64 = 1_000;
 
-/// One replica.
 pub(crate) struct Replica {
     pub(crate) hardware: Hardware,
     pub(crate) up: bool,

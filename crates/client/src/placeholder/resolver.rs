@@ -84,7 +84,7 @@ pub(super) enum Place<'a> {
     Query(&'a [u8]),
     /// A segment of the path.
     Path,
-    /// The body.
+    /// The content after the headers.
     Body,
 }
 

@@ -186,7 +186,7 @@ pub struct Args {
 enum UnboundArg {
     /// Forward them unchanged.
     Pass,
-    /// Refuse them.
+    /// Answer with an error.
     Refuse,
 }
 

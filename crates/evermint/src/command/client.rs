@@ -47,7 +47,7 @@ pub enum Command {
 
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Name within the workspace.
     name: String,
     /// A provider whose tokens the client may read, or one of its credentials (repeatable).
     #[arg(long, required = true, value_name = "NAME[/KEY]")]
@@ -111,7 +111,7 @@ impl SecretArgs {
 
 #[derive(Args, Debug)]
 pub struct RotateArgs {
-    /// Its name.
+    /// Name within the workspace.
     name: String,
     /// How long the old secret stays valid; use 0 if it was leaked.
     #[arg(long, default_value = "24h", value_name = "TIME")]

@@ -14,7 +14,7 @@ Examples:
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct Args {
-    /// The shell.
+    /// The shell that loads the script.
     shell: Shell,
 }
 

@@ -99,7 +99,7 @@ pub struct UpdateArgs {
 
 #[derive(Args, Debug)]
 pub struct DeleteArgs {
-    /// Their ids.
+    /// Ids of the profiles to delete.
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
     #[command(flatten)]

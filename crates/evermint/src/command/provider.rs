@@ -98,7 +98,7 @@ pub enum Command {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = false)]
 struct NameArgs {
-    /// Its name.
+    /// Name within the workspace.
     #[arg(value_name = "NAME")]
     name: Option<String>,
     /// The name, as an option.
@@ -194,7 +194,7 @@ impl MintArgs {
 
 #[derive(Args, Debug)]
 pub struct UpdateArgs {
-    /// Its name.
+    /// Name within the workspace.
     name: String,
     /// A setting to add or replace (repeatable): KEY=VALUE, or a source as for --credential.
     #[arg(long, value_name = "KEY=VALUE")]
@@ -222,7 +222,7 @@ pub struct UpdateArgs {
 
 #[derive(Args, Debug)]
 pub struct DeleteArgs {
-    /// Their names.
+    /// Names within the workspace.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]

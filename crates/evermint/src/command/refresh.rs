@@ -190,7 +190,7 @@ pub struct RotateArgs {
 pub struct DeleteArgs {
     /// The provider's name.
     provider: String,
-    /// The credential.
+    /// The credential whose refresh is deleted.
     #[arg(long, value_name = "KEY")]
     credential_key: String,
     #[command(flatten)]

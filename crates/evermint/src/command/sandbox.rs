@@ -58,7 +58,7 @@ pub enum Command {
 
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Its name.
+    /// Name within the workspace.
     name: String,
     /// A provider to attach (repeatable).
     #[arg(long, value_name = "NAME")]

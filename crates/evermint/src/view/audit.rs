@@ -20,7 +20,6 @@ fn credential(provider: &str, provider_id: &str, key: &str) -> String {
     format!("{provider}/{key}")
 }
 
-/// The result of a mint.
 pub(super) fn mint_result(mint: &v1::MintEvent) -> String {
     let end = name(mint.end());
     match (mint.generation, mint.cause.as_str()) {

@@ -31,7 +31,7 @@ pub struct Environment {
     pub server_time: Date,
 }
 
-/// A variable.
+/// One row of the output.
 #[derive(Serialize)]
 pub struct Variable {
     pub name: String,

@@ -22,9 +22,9 @@ use crate::reason::Reason;
 pub enum Caller {
     /// Any client of a replica without authentication, or of a method that needs none.
     Anyone,
-    /// An operator.
+    /// A caller whose roles decide its access.
     Operator(Arc<Operator>),
-    /// A sandbox.
+    /// A caller that may read only its own bundle.
     Sandbox(SandboxClaims),
     /// An OAuth client, which reads tokens and nothing else.
     Client(Arc<Client>),
@@ -49,7 +49,7 @@ pub struct Operator {
     pub subject: String,
     /// How it authenticated.
     pub method: AuthMethod,
-    /// Its roles.
+    /// Decide which methods it may call in each workspace.
     pub roles: Roles,
     /// The scopes of its token; `None` if scopes are not checked.
     pub scopes: Option<BTreeSet<String>>,

@@ -7,7 +7,6 @@ use crate::auth::policy::Who::{Anyone, Operator, Sandbox, SandboxOr};
 use crate::auth::policy::{Method, Place, Who};
 use crate::auth::roles::Role::{Admin, Editor, Known, Maintainer, Reader};
 
-/// One row.
 const fn row(path: &'static str, who: Who, scope: &'static str, place: Place) -> Method {
     Method {
         path,

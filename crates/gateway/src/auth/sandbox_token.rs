@@ -81,7 +81,7 @@ pub(crate) struct Token {
 /// The verified claims of a sandbox token, or of the identity token with which a sandbox logged in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SandboxClaims {
-    /// The sandbox.
+    /// The subject of the token.
     pub sandbox: SandboxId,
     epoch: u64,
     signed_at: UnixMs,

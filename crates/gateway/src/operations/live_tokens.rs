@@ -60,7 +60,6 @@ impl Known {
     }
 }
 
-/// A live token.
 pub(crate) struct LiveToken {
     pub(crate) provider: Name,
     pub(crate) key: CredentialKey,

@@ -54,7 +54,6 @@ pub(crate) struct NewProvider {
     pub(crate) options: Options,
 }
 
-/// Changes of a provider.
 pub(crate) struct ProviderChanges {
     /// The update is refused if the provider has another version.
     pub(crate) expected_version: Option<u64>,

@@ -52,7 +52,7 @@ pub use oauth2_token_exchange::OAuth2TokenExchange;
 /// A minting strategy.
 #[async_trait]
 pub trait CredentialRefresher: Send + Sync {
-    /// Which one.
+    /// The name under which refreshes select this implementation.
     fn strategy(&self) -> Strategy {
         self.schema().strategy
     }

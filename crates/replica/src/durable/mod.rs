@@ -65,9 +65,9 @@ impl SyncPolicy {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{record}: {problem}")]
 pub struct Damage {
-    /// The record.
+    /// Names the damaged record for the operator.
     pub record: String,
-    /// The problem.
+    /// The check that failed.
     pub problem: String,
 }
 

@@ -65,7 +65,6 @@ impl fmt::Display for Violation {
     }
 }
 
-/// One check.
 type Check = fn(&Seen<'_>) -> Vec<Violation>;
 
 /// All checks, in the order of the table above.

@@ -63,7 +63,7 @@ pub trait Nemesis: Send + Sync {
 
 /// Nemeses that run one after the other; tracks run at the same time.
 pub struct Track {
-    /// Its name.
+    /// Unique within a run.
     pub name: &'static str,
     /// The nemeses to choose from.
     pub nemeses: Vec<Box<dyn Nemesis>>,

@@ -15,7 +15,7 @@ pub struct Strike {
     pub began: Nanos,
     /// When the damage was repaired; the end of the history if it never was.
     pub ended: Nanos,
-    /// The family.
+    /// The group of faults that it belongs to.
     pub family: String,
     /// Name of the fault.
     pub name: String,

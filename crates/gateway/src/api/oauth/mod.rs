@@ -22,7 +22,6 @@ use crate::operations::live_tokens::LiveToken;
 use crate::reason::Reason;
 use crate::transport::http::{Exchange, HttpServer};
 
-/// The path of the metadata.
 pub(crate) const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
 
 /// Longest request in bytes. It contains a signed token at most.
