@@ -64,7 +64,7 @@ chaos *ARGS:
     cargo build --profile chaos -p evermint-chaos
     EVERMINT_BIN=${CARGO_TARGET_DIR:-target}/chaos/evermint-failpoints ${CARGO_TARGET_DIR:-target}/chaos/chaos {{ARGS}}
 
-# Planted defects, each caught by the promise that it breaks
+# Planted defects, each caught by the check of the guarantee that it breaks
 bugs *ARGS:
     EVERMINT_CHAOS_BUGS=1 cargo test -p evermint-chaos --test bugs -- --test-threads=1 {{ARGS}}
 

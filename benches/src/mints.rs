@@ -23,7 +23,7 @@ const FIRST_ROUND: Duration = Duration::from_secs(45);
 /// The lifetime of the other tokens.
 const LIFETIME: Duration = Duration::from_secs(3_600);
 /// How long all mints may take.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Registrations at the same time.
 const REGISTRATIONS: usize = 64;
 
@@ -137,7 +137,7 @@ async fn idle(
     issuer: &Issuer,
     (start, count): (Instant, usize),
 ) -> anyhow::Result<Instant> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         ensure!(
             Instant::now() < deadline,

@@ -20,7 +20,7 @@ const CONNECTIONS: usize = 30;
 /// Number of measured changes.
 const CHANGES: u64 = 20;
 /// Maximum time until the last watcher has a change.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(
     cluster: &Cluster,
@@ -126,6 +126,6 @@ impl Crowd {
             }
             anyhow::Ok(())
         };
-        tokio::time::timeout(PATIENCE, all).await?
+        tokio::time::timeout(TIMEOUT, all).await?
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use evermint_core::id::CredentialId;
 use evermint_core::record::Key;
 use evermint_gateway::testing::FakeCluster;
-use evermint_gateway::{Bounds, Config, Limits, LocalApi, LocalClient, serve};
+use evermint_gateway::{Bounds, Config, LocalApi, LocalClient, ReadLimits, serve};
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
 use evermint_proto::v1::providers_client::ProvidersClient;
@@ -193,7 +193,7 @@ async fn repeat(measured: &str) {
 async fn start() -> (FakeCluster, LocalApi) {
     let (cluster, api) = (FakeCluster::new(), LocalApi::default());
     let config = Config {
-        limits: Limits::default(),
+        limits: ReadLimits::default(),
         bounds: Bounds::default(),
         admin: None,
         oidc: None,

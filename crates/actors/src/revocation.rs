@@ -10,7 +10,7 @@ use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
 use evermint_core::revocation::{RevocationId, Target};
 use evermint_core::secret::Secret;
-use evermint_protocol::revoker::{Action, Event, Facts, RevokeTask, Revoker};
+use evermint_protocol::revoker::{Action, Event, RevocationFacts, RevokeTask, Revoker};
 use evermint_seal::{Context, Error};
 use futures::{FutureExt, StreamExt};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -142,8 +142,8 @@ impl RevocationState {
         }
     }
 
-    fn facts(&self, id: &RevocationId) -> Facts {
-        let mut facts = Facts::of(&self.app.view.state(), id, self.app.me);
+    fn facts(&self, id: &RevocationId) -> RevocationFacts {
+        let mut facts = RevocationFacts::of(&self.app.view.state(), id, self.app.me);
         if self.app.is_draining() {
             facts.owned = None;
         }

@@ -389,7 +389,7 @@ async fn a_failure_in_passing_is_retried_and_a_final_one_is_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_fence_closes_when_any_clock_says_so() {
+async fn the_deadline_passes_when_any_clock_says_so() {
     type Push = fn(&TokioClock);
     let pushes: [(&str, Push); 3] = [
         ("time passes", |_| {}),
@@ -667,7 +667,7 @@ async fn a_mint_under_way_is_finished_and_what_it_brings_is_revoked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_of_a_former_life_is_revoked_with_the_rest() {
+async fn an_answer_of_an_earlier_session_is_revoked_with_the_rest() {
     let w = World::new([mints()]);
     let ticket = TicketId(5);
     let id = left_behind(&w, ticket);

@@ -15,17 +15,17 @@ use crate::ca::Ca;
 use crate::config::Config;
 use crate::destination::Destinations;
 use crate::error::Error;
-use crate::local::Local;
+use crate::local::LocalEndpoints;
 use crate::metrics::Metrics;
 use crate::names;
 use crate::rejected_token::RejectedTokens;
-use crate::server::{ConnectionKind, Server};
-use crate::state::AppState;
-use crate::upstream::Upstream;
+use crate::server::{AgentServer, ConnectionKind};
+use crate::state::AgentState;
+use crate::upstream::UpstreamClient;
 
 /// A running agent. Stop it with [`Agent::shutdown`]; otherwise it ends with its runtime.
 pub struct Agent {
-    pub(crate) server: Server,
+    pub(crate) server: AgentServer,
     address: SocketAddr,
     local_address: SocketAddr,
 }
@@ -58,9 +58,9 @@ impl Agent {
             )
         })?;
         let metrics = Metrics::default();
-        let state = Arc::new(AppState {
+        let state = Arc::new(AgentState {
             client,
-            upstream: Upstream::new(config.limits.connect, proxies, &authorities),
+            upstream: UpstreamClient::new(config.limits.connect, proxies, &authorities),
             ca: Ca::open(&config.state_dir, &authorities)?,
             limits: config.limits,
             unbound: config.unbound,
@@ -70,8 +70,8 @@ impl Agent {
             metrics,
             spans: config.spans,
         });
-        let local = Arc::new(Local::new(config.metadata, config.metrics));
-        let server = Server::new(state, local);
+        let local = Arc::new(LocalEndpoints::new(config.metadata, config.metrics));
+        let server = AgentServer::new(state, local);
         let kind = if address.ip().is_loopback() {
             ConnectionKind::Proxy
         } else {

@@ -63,14 +63,14 @@ pub(crate) async fn read(mut body: Incoming, max: usize) -> Result<Bytes, BodyEr
 }
 
 /// A request body, buffered for a retry if it is small.
-pub(crate) enum Outgoing {
+pub(crate) enum OutgoingBody {
     /// Buffered: can be sent any number of times.
     Again(Bytes),
     /// A stream: can be sent once; `None` afterwards.
     Once(Option<Body>),
 }
 
-impl Outgoing {
+impl OutgoingBody {
     /// Buffers a body whose length is known and at most `max`; streams any other.
     ///
     /// # Errors

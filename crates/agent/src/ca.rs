@@ -168,7 +168,7 @@ pub(crate) fn is_own_host(host: &str) -> bool {
 /// Presents the certificate of one host, the destination of the tunnel. Rejects a TLS client that
 /// asks for another name.
 pub(crate) struct HostCertificate {
-    pub(crate) ca: Arc<crate::state::AppState>,
+    pub(crate) ca: Arc<crate::state::AgentState>,
     pub(crate) host: String,
 }
 

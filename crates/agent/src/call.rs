@@ -12,7 +12,7 @@ pub(crate) enum Dialect {
 
 /// An inference call that can be routed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Call {
+pub(crate) enum RoutableCall {
     /// An OpenAI call: the path after the version, such as `chat/completions`.
     OpenAi(&'static str),
     /// Anthropic's Messages API. For Vertex AI's `rawPredict`, the path says whether the response is
@@ -51,7 +51,7 @@ const ACTIONS: [&str; 8] = [
     "streamRawPredict",
 ];
 
-impl Call {
+impl RoutableCall {
     /// Recognizes the call of a request. Returns `None` for everything else that an upstream may
     /// offer, such as files, batches and administration.
     pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
@@ -97,12 +97,14 @@ impl Call {
 
 impl Dialect {
     /// The dialect of a request; a guess from the headers if the call is unknown.
-    pub(crate) fn of(call: Option<&Call>, headers: &HeaderMap) -> Self {
+    pub(crate) fn of(call: Option<&RoutableCall>, headers: &HeaderMap) -> Self {
         match call {
-            Some(Call::OpenAi(_)) => Self::OpenAi,
-            Some(Call::Messages { streamed: None } | Call::CountTokens) => Self::Anthropic,
-            Some(Call::Generate { .. } | Call::Messages { .. }) => Self::Google,
-            Some(Call::Models) | None => {
+            Some(RoutableCall::OpenAi(_)) => Self::OpenAi,
+            Some(RoutableCall::Messages { streamed: None } | RoutableCall::CountTokens) => {
+                Self::Anthropic
+            }
+            Some(RoutableCall::Generate { .. } | RoutableCall::Messages { .. }) => Self::Google,
+            Some(RoutableCall::Models) | None => {
                 if headers.contains_key("anthropic-version") {
                     Self::Anthropic
                 } else if headers.contains_key("x-goog-api-key") {
@@ -133,7 +135,7 @@ pub(crate) fn is_version(segment: &str) -> bool {
 }
 
 /// `models/MODEL:ACTION`, also below `projects/…/publishers/…`.
-fn google(version: &str, rest: &str) -> Option<Call> {
+fn google(version: &str, rest: &str) -> Option<RoutableCall> {
     let (before, named) = rest.rsplit_once("models/")?;
     let (model, action) = named.rsplit_once(':')?;
     let vertex = before.starts_with("projects/") || before.starts_with("publishers/");
@@ -143,14 +145,14 @@ fn google(version: &str, rest: &str) -> Option<Call> {
     }
     let anthropic = before.ends_with("publishers/anthropic/");
     Some(match action {
-        "rawPredict" if anthropic && model == "count-tokens" => Call::CountTokens,
-        "rawPredict" if anthropic => Call::Messages {
+        "rawPredict" if anthropic && model == "count-tokens" => RoutableCall::CountTokens,
+        "rawPredict" if anthropic => RoutableCall::Messages {
             streamed: Some(false),
         },
-        "streamRawPredict" if anthropic => Call::Messages {
+        "streamRawPredict" if anthropic => RoutableCall::Messages {
             streamed: Some(true),
         },
-        _ => Call::Generate {
+        _ => RoutableCall::Generate {
             version: version.to_owned(),
             action: action.to_owned(),
         },
@@ -210,9 +212,9 @@ mod tests {
             ("POST", "/v1/organizations/models/x:generateContent", ""),
         ] {
             let method = method.parse().unwrap();
-            let found = Call::of(&method, path);
+            let found = RoutableCall::of(&method, path);
             assert_eq!(
-                found.as_ref().map_or("", Call::protocol),
+                found.as_ref().map_or("", RoutableCall::protocol),
                 protocol,
                 "{path}"
             );
@@ -223,10 +225,10 @@ mod tests {
     fn a_vertex_path_says_whether_the_answer_is_streamed() {
         for (action, streamed) in [("rawPredict", false), ("streamRawPredict", true)] {
             let path = format!("{VERTEX}/anthropic/models/claude:{action}");
-            let expected = Call::Messages {
+            let expected = RoutableCall::Messages {
                 streamed: Some(streamed),
             };
-            assert_eq!(Call::of(&Method::POST, &path), Some(expected));
+            assert_eq!(RoutableCall::of(&Method::POST, &path), Some(expected));
         }
     }
 

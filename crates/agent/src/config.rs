@@ -8,7 +8,7 @@ use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 
 use crate::error::Error;
-use crate::upstream::Limits;
+use crate::upstream::UpstreamLimits;
 
 /// Settings of the agent. The defaults listen on loopback.
 #[derive(Clone, Debug)]
@@ -39,7 +39,7 @@ pub struct Config {
     /// Additional CA certificates for upstreams, in PEM.
     pub authorities: Vec<u8>,
     /// Limits of calls.
-    pub limits: Limits,
+    pub limits: UpstreamLimits,
     /// Takes one span for each call, and drops spans while it is full. Without it, calls are not traced.
     pub spans: Option<mpsc::Sender<SpanData>>,
 }
@@ -58,7 +58,7 @@ impl Default for Config {
             metrics: false,
             proxies: Proxies::default(),
             authorities: Vec::new(),
-            limits: Limits::default(),
+            limits: UpstreamLimits::default(),
             spans: None,
         }
     }
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_reaches_beyond_loopback_has_to_be_meant() {
+    fn listening_beyond_loopback_needs_an_explicit_setting() {
         let anywhere: SocketAddr = "0.0.0.0:1".parse().unwrap();
         let good = Config::default;
         for (config, fits) in [

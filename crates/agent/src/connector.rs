@@ -21,18 +21,18 @@ type BoxError = Box<dyn Error + Send + Sync>;
 
 /// Opens TCP connections. Those for https go through the proxy of their host, if there is one.
 #[derive(Clone, Debug)]
-pub(crate) struct Connector {
+pub(crate) struct TcpConnector {
     tcp: HttpConnector,
     proxies: Arc<Proxies>,
 }
 
-impl Connector {
+impl TcpConnector {
     pub(crate) fn new(tcp: HttpConnector, proxies: Arc<Proxies>) -> Self {
         Self { tcp, proxies }
     }
 }
 
-impl Service<Uri> for Connector {
+impl Service<Uri> for TcpConnector {
     type Response = TokioIo<TcpStream>;
     type Error = BoxError;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, BoxError>> + Send>>;
@@ -87,7 +87,7 @@ mod tests {
         let proxies = Proxies::new(&[rule.parse().unwrap()], Some(&credentials), |_| None);
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
-        let mut connector = Connector::new(tcp, Arc::new(proxies.unwrap()));
+        let mut connector = TcpConnector::new(tcp, Arc::new(proxies.unwrap()));
         let opening = connector.call(Uri::from_static("https://api.test/v1"));
         let serving = async {
             let (mut client, _) = listener.accept().await.unwrap();

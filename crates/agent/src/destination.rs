@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use crate::ca::host_of;
 use crate::connector::through;
-use crate::proxy::Endpoint;
+use crate::proxy::ProxyTarget;
 
 /// Metadata services outside of the link-local ranges: Azure, Alibaba, Oracle, AWS, Google.
 const METADATA: [IpAddr; 5] = [
@@ -81,7 +81,7 @@ impl Destinations {
     /// [`NoConnection`].
     pub(crate) async fn connect(
         &self,
-        endpoint: &Endpoint,
+        endpoint: &ProxyTarget,
         time: Duration,
     ) -> Result<TcpStream, NoConnection> {
         let connecting = async {
@@ -109,7 +109,7 @@ impl Destinations {
     /// [`NoConnection`].
     pub(crate) async fn tunnel(
         &self,
-        endpoint: &Endpoint,
+        endpoint: &ProxyTarget,
         time: Duration,
     ) -> Result<TcpStream, NoConnection> {
         let Some(proxy) = self.proxies.of(&endpoint.host) else {
@@ -144,7 +144,7 @@ impl Destinations {
         }
     }
 
-    fn check(&self, endpoint: &Endpoint, address: SocketAddr) -> Result<(), NoConnection> {
+    fn check(&self, endpoint: &ProxyTarget, address: SocketAddr) -> Result<(), NoConnection> {
         let ip = address.ip().to_canonical();
         let is_here = ip.is_loopback() || ip.is_unspecified() || is_own_address(ip);
         if is_here && self.own.contains(&address.port()) {
@@ -200,7 +200,7 @@ mod tests {
         let allowed: Vec<String> = allowed.iter().map(|a| (*a).to_owned()).collect();
         let own = ["127.0.0.1:7480".parse().unwrap()];
         let address: SocketAddr = address.parse().unwrap();
-        let endpoint = Endpoint {
+        let endpoint = ProxyTarget {
             host: host.to_owned(),
             port: address.port(),
         };

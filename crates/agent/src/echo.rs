@@ -18,7 +18,7 @@ use crate::body::{Body, BoxError};
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
 use crate::names;
-use crate::state::AppState;
+use crate::state::AgentState;
 
 /// Responses contain shorter values by chance, so these are not looked for.
 const LENGTH_MIN: usize = 8;
@@ -47,7 +47,7 @@ pub(crate) struct EchoedToken {
 impl EchoDetector {
     /// Prepares a request that contains `secrets`. If their echo has to be blocked, the response must not be compressed.
     pub(crate) fn new(
-        state: &AppState,
+        state: &AgentState,
         request: &mut Request<Body>,
         mut secrets: Vec<SentSecret>,
     ) -> Self {

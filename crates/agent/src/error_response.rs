@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_pass_says_when_to_ask_again() {
+    fn transient_errors_say_when_to_retry() {
         let temporary = ErrorResponse::temporary("no-token", "").response(Dialect::OpenAi);
         assert_eq!(temporary.headers()[RETRY_AFTER], "2");
         assert_eq!(temporary.headers()[REASON], "no-token");

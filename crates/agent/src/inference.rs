@@ -14,8 +14,8 @@ use hyper::body::Incoming;
 use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
-use crate::body::{self, Body, BodyError, Outgoing, TimedBody, full};
-use crate::call::{Call, Dialect};
+use crate::body::{self, Body, BodyError, OutgoingBody, TimedBody, full};
+use crate::call::{Dialect, RoutableCall};
 use crate::call_span::CallSpan;
 use crate::echo::{EchoDetector, SentSecret};
 use crate::error_response::{ErrorResponse, json_response};
@@ -23,8 +23,8 @@ use crate::json_object::JsonObject;
 use crate::names;
 use crate::rejected_token::{RejectedToken, rejects_token};
 use crate::rewrite::segment;
-use crate::state::AppState;
-use crate::upstream::Failure;
+use crate::state::AgentState;
+use crate::upstream::UpstreamFailure;
 use crate::{route, strip};
 
 /// Anthropic rejects calls without a version; SDKs always send one.
@@ -34,7 +34,7 @@ const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
 );
 
 /// Forwards a call to the upstream of its route.
-pub(crate) async fn serve(state: &Arc<AppState>, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn serve(state: &Arc<AgentState>, request: Request<Incoming>) -> Response<Body> {
     let in_flight = Counted::new(&state.metrics.in_flight);
     let (head, body) = request.into_parts();
     let (prefixed, path) = route::prefix(head.uri.path());
@@ -42,7 +42,7 @@ pub(crate) async fn serve(state: &Arc<AppState>, request: Request<Incoming>) -> 
     let named = named
         .map(String::from_utf8_lossy)
         .or(prefixed.map(Into::into));
-    let call = Call::of(&head.method, path);
+    let call = RoutableCall::of(&head.method, path);
     let dialect = Dialect::of(call.as_ref(), &head.headers);
     let answered = match &call {
         None => Err(ErrorResponse::new(
@@ -53,7 +53,7 @@ pub(crate) async fn serve(state: &Arc<AppState>, request: Request<Incoming>) -> 
                 head.method
             ),
         )),
-        Some(Call::Models) => Ok(models(state)),
+        Some(RoutableCall::Models) => Ok(models(state)),
         Some(call) => {
             let named = named.as_deref();
             let passed = InferenceCall {
@@ -77,7 +77,7 @@ pub(crate) async fn serve(state: &Arc<AppState>, request: Request<Incoming>) -> 
 }
 
 /// The models of all routes, in a format that the SDKs of OpenAI and Anthropic accept.
-fn models(state: &AppState) -> Response<Body> {
+fn models(state: &AgentState) -> Response<Body> {
     let snapshot = state.client.snapshot();
     let mut names: Vec<_> = snapshot.routes().map(Route::model).collect();
     names.sort_unstable();
@@ -100,21 +100,20 @@ fn models(state: &AppState) -> Response<Body> {
 
 /// An inference call in progress.
 struct InferenceCall<'a> {
-    state: &'a Arc<AppState>,
-    call: &'a Call,
+    state: &'a Arc<AgentState>,
+    call: &'a RoutableCall,
     named: Option<&'a str>,
     head: &'a Parts,
 }
 
-/// The body of a call.
-enum Content {
+enum CallBody {
     /// A JSON object whose model is replaced.
     JsonObject { members: JsonObject, streamed: bool },
     /// Any other body.
-    Raw(Outgoing),
+    Raw(OutgoingBody),
 }
 
-impl Content {
+impl CallBody {
     fn is_left(&self) -> bool {
         match self {
             Self::JsonObject { .. } => true,
@@ -129,7 +128,7 @@ impl InferenceCall<'_> {
         body: Incoming,
         in_flight: Counted,
     ) -> Result<Response<Body>, ErrorResponse> {
-        let AppState {
+        let AgentState {
             client,
             upstream,
             limits,
@@ -189,7 +188,7 @@ impl InferenceCall<'_> {
                     return echoes.watch(forwarded(answer, limits.idle, deadline, running));
                 }
                 // The request was not sent, so a retry cannot repeat an action.
-                Err(Failure::Unreachable(_)) if !unreachable && content.is_left() => {
+                Err(UpstreamFailure::Unreachable(_)) if !unreachable && content.is_left() => {
                     unreachable = true;
                     metrics.retried.inc();
                 }
@@ -199,13 +198,13 @@ impl InferenceCall<'_> {
     }
 
     /// Reads the body as far as the call requires it.
-    async fn content(&self, body: Incoming) -> Result<Content, ErrorResponse> {
+    async fn content(&self, body: Incoming) -> Result<CallBody, ErrorResponse> {
         let limits = &self.state.limits;
         if !self.call.needs_body() {
-            let outgoing = Outgoing::of(body, limits.replay_max)
+            let outgoing = OutgoingBody::of(body, limits.replay_max)
                 .await
                 .map_err(unread)?;
-            return Ok(Content::Raw(outgoing));
+            return Ok(CallBody::Raw(outgoing));
         }
         if self.head.headers.contains_key(CONTENT_ENCODING) {
             return Err(ErrorResponse::new(
@@ -223,28 +222,28 @@ impl InferenceCall<'_> {
             )
         })?;
         let streamed = match self.call {
-            Call::Messages {
+            RoutableCall::Messages {
                 streamed: Some(streamed),
             } => *streamed,
             _ => members.is_true("stream"),
         };
-        Ok(Content::JsonObject { members, streamed })
+        Ok(CallBody::JsonObject { members, streamed })
     }
 
     /// The request to the route's upstream, with the current token.
     fn request(
         &self,
         route: Route<'_>,
-        content: &mut Content,
+        content: &mut CallBody,
     ) -> Result<Request<Body>, ErrorResponse> {
         let target = route::target(route);
         let (streamed, body) = match content {
-            Content::JsonObject { members, streamed } => {
+            CallBody::JsonObject { members, streamed } => {
                 target.body(self.call, members);
                 (*streamed, Some(full(members.to_vec())))
             }
-            Content::Raw(outgoing) => {
-                let streamed = matches!(self.call, Call::Generate { action, .. } if action.starts_with("stream"));
+            CallBody::Raw(outgoing) => {
+                let streamed = matches!(self.call, RoutableCall::Generate { action, .. } if action.starts_with("stream"));
                 (streamed, outgoing.take())
             }
         };
@@ -263,7 +262,11 @@ impl InferenceCall<'_> {
         headers.remove(CONTENT_LENGTH);
         headers.remove(EXPECT);
         add(route, &mut headers)?;
-        if matches!(self.call, Call::Messages { .. } | Call::CountTokens) && !target.model_in_path {
+        if matches!(
+            self.call,
+            RoutableCall::Messages { .. } | RoutableCall::CountTokens
+        ) && !target.model_in_path
+        {
             let (name, version) = ANTHROPIC_VERSION;
             headers.entry(name).or_insert(version);
         }
@@ -366,14 +369,16 @@ fn forwarded(
     response
 }
 
-fn failed(route: Route<'_>, failure: &Failure) -> ErrorResponse {
+fn failed(route: Route<'_>, failure: &UpstreamFailure) -> ErrorResponse {
     let text = format!("the upstream of route {:?}: {failure}", route.name());
     match failure {
-        Failure::ResponseTimeout => {
+        UpstreamFailure::ResponseTimeout => {
             ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "upstream-late", text)
         }
-        Failure::Unreachable(_) => ErrorResponse::temporary("upstream-unreachable", text),
-        Failure::Broken(_) => ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-broken", text),
+        UpstreamFailure::Unreachable(_) => ErrorResponse::temporary("upstream-unreachable", text),
+        UpstreamFailure::Broken(_) => {
+            ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-broken", text)
+        }
     }
 }
 

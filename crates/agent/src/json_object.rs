@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_be_read_in_two_ways_is_refused() {
+    fn ambiguous_input_is_refused() {
         for text in [
             r#"{"model":1,"model":2}"#,
             r#"{"model":1,"mod\u0065l":2}"#,

@@ -51,4 +51,4 @@ pub use config::{Cloud, Config, EchoedTokens, Metadata, Unbound};
 pub use error::Error;
 pub use metrics::Metrics;
 pub use run::{Signals, run};
-pub use upstream::Limits;
+pub use upstream::UpstreamLimits;

@@ -7,10 +7,10 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use crate::body::Body;
 use crate::config::{Cloud, Metadata};
 use crate::error_response::{text, typed};
-use crate::metadata::{Problem, aws, azure, google, provider};
-use crate::state::AppState;
+use crate::metadata::{MetadataProblem, aws, azure, google, provider};
+use crate::state::AgentState;
 
-pub(crate) struct Local {
+pub(crate) struct LocalEndpoints {
     metadata: Vec<Metadata>,
     metrics: bool,
     /// The secret that a caller of the AWS endpoint must send.
@@ -19,7 +19,7 @@ pub(crate) struct Local {
     pub(crate) azure_key: String,
 }
 
-impl Local {
+impl LocalEndpoints {
     pub(crate) fn new(metadata: Vec<Metadata>, metrics: bool) -> Self {
         Self {
             metadata,
@@ -34,7 +34,7 @@ impl Local {
         self.metadata.iter().find(|m| m.cloud == cloud)
     }
 
-    pub(crate) fn serve<B>(&self, state: &AppState, request: &Request<B>) -> Response<Body> {
+    pub(crate) fn serve<B>(&self, state: &AgentState, request: &Request<B>) -> Response<Body> {
         let snapshot = state.client.snapshot();
         let path = request.uri().path();
         match path {
@@ -110,10 +110,10 @@ impl MetadataRequest<'_> {
 }
 
 /// Compares in constant time.
-pub(crate) fn same(shown: Option<&str>, key: &str) -> Result<(), Problem> {
+pub(crate) fn same(shown: Option<&str>, key: &str) -> Result<(), MetadataProblem> {
     let shown = shown.unwrap_or_default();
     aws_lc_rs::constant_time::verify_slices_are_equal(shown.as_bytes(), key.as_bytes())
-        .map_err(|_| Problem::Unauthorized)
+        .map_err(|_| MetadataProblem::Unauthorized)
 }
 
 fn ready(snapshot: &Snapshot) -> Response<Body> {

@@ -9,14 +9,14 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};
 use hyper::body::Incoming;
 
-use crate::body::{self, Body, BodyError, Outgoing, full};
+use crate::body::{self, Body, BodyError, OutgoingBody, full};
 use crate::echo::SentSecret;
 use crate::error_response::ErrorResponse;
-use crate::proxy::Endpoint;
-use crate::upstream::Limits;
+use crate::proxy::ProxyTarget;
+use crate::upstream::UpstreamLimits;
 
 /// A request whose placeholders are resolved.
-pub(crate) struct Resolved {
+pub(crate) struct ResolvedRequest {
     /// The URI contains only path and query.
     pub(crate) head: Request<()>,
     pub(crate) body: Body,
@@ -27,24 +27,24 @@ pub(crate) struct Resolved {
 }
 
 /// The body of a request, as the program sent it.
-pub(crate) enum Content {
+pub(crate) enum OriginalBody {
     /// Its placeholders are resolved each time that it is sent.
     Rewritten(Kind, Bytes),
     /// It is sent as it is.
-    Raw(Outgoing),
+    Raw(OutgoingBody),
 }
 
-impl Content {
+impl OriginalBody {
     /// Reads the body of a request to `endpoint` as far as that is necessary.
     ///
     /// # Errors
     /// The error response if the request must not be forwarded.
     pub(crate) async fn read(
         snapshot: &Snapshot,
-        endpoint: &Endpoint,
+        endpoint: &ProxyTarget,
         head: &Request<()>,
         body: Incoming,
-        limits: &Limits,
+        limits: &UpstreamLimits,
     ) -> Result<Self, ErrorResponse> {
         let kind = head
             .headers()
@@ -56,7 +56,9 @@ impl Content {
             Some(kind) => body::read(body, limits.body_max)
                 .await
                 .map(|bytes| Self::Rewritten(kind, bytes)),
-            None => Outgoing::of(body, limits.replay_max).await.map(Self::Raw),
+            None => OutgoingBody::of(body, limits.replay_max)
+                .await
+                .map(Self::Raw),
         };
         read.map_err(|e| unread(&e))
     }
@@ -77,7 +79,7 @@ fn target(head: &Request<()>) -> PathAndQuery {
 
 fn resolver<'a>(
     snapshot: &'a Snapshot,
-    endpoint: &Endpoint,
+    endpoint: &ProxyTarget,
     target: &PathAndQuery,
 ) -> Result<Resolver<'a>, ErrorResponse> {
     let resolver = snapshot.resolver(&endpoint.host, endpoint.port, target.as_str());
@@ -90,10 +92,10 @@ fn resolver<'a>(
 /// The error response if the request must not be forwarded.
 pub(crate) fn resolve(
     snapshot: &Snapshot,
-    endpoint: &Endpoint,
+    endpoint: &ProxyTarget,
     mut head: Request<()>,
-    content: &mut Content,
-) -> Result<Resolved, ErrorResponse> {
+    content: &mut OriginalBody,
+) -> Result<ResolvedRequest, ErrorResponse> {
     let target = target(&head);
     let resolver = resolver(snapshot, endpoint, &target)?;
     let mut any = false;
@@ -105,7 +107,7 @@ pub(crate) fn resolve(
     *head.uri_mut() = uri;
     any |= headers(&resolver, head.headers_mut())?;
     let body = match content {
-        Content::Rewritten(kind, bytes) => {
+        OriginalBody::Rewritten(kind, bytes) => {
             match resolver.body(*kind, bytes).map_err(error_response)? {
                 Some(resolved) => {
                     any = true;
@@ -114,9 +116,9 @@ pub(crate) fn resolve(
                 None => full(bytes.clone()),
             }
         }
-        Content::Raw(outgoing) => outgoing.take().unwrap_or_else(body::empty),
+        OriginalBody::Raw(outgoing) => outgoing.take().unwrap_or_else(body::empty),
     };
-    Ok(Resolved {
+    Ok(ResolvedRequest {
         head,
         body,
         any,

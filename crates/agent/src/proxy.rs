@@ -31,21 +31,21 @@ use crate::destination::NoConnection;
 use crate::echo::EchoDetector;
 use crate::error_response::{ErrorResponse, REASON, json_response};
 use crate::names;
-use crate::placeholder::{self, Content, Resolved};
+use crate::placeholder::{self, OriginalBody, ResolvedRequest};
 use crate::rejected_token::{RejectedToken, rejects_token};
-use crate::server::{ConnectionKind, Server};
-use crate::state::AppState;
-use crate::upstream::Failure;
+use crate::server::{AgentServer, ConnectionKind};
+use crate::state::AgentState;
+use crate::upstream::UpstreamFailure;
 use crate::{inference, strip, upstream};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub(crate) struct ProxyTarget {
     /// A host name in lower case, or an IP address without brackets.
     pub(crate) host: String,
     pub(crate) port: u16,
 }
 
-impl Endpoint {
+impl ProxyTarget {
     fn of(authority: &Authority, default_port: Option<u16>) -> Option<Self> {
         let port = authority
             .port_u16()
@@ -75,16 +75,16 @@ impl Endpoint {
     }
 }
 
-fn is_bound(state: &AppState, endpoint: &Endpoint) -> bool {
+fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
     state.client.snapshot().binds(&endpoint.host, endpoint.port)
 }
 
 /// Handles `CONNECT`.
-pub(crate) async fn connect(server: &Server, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn connect(server: &AgentServer, request: Request<Incoming>) -> Response<Body> {
     let endpoint = request
         .uri()
         .authority()
-        .and_then(|a| Endpoint::of(a, None));
+        .and_then(|a| ProxyTarget::of(a, None));
     let Some(endpoint) = endpoint else {
         return refuse(&bad("CONNECT needs a host and a port"));
     };
@@ -120,9 +120,9 @@ async fn pass_on(request: Request<Incoming>, mut upstream: TcpStream) {
 
 /// Terminates TLS and serves the requests in the tunnel.
 fn open(
-    server: &Server,
+    server: &AgentServer,
     request: Request<Incoming>,
-    endpoint: Endpoint,
+    endpoint: ProxyTarget,
     kind: ConnectionKind,
 ) -> Response<Body> {
     let inside = server.clone();
@@ -135,10 +135,10 @@ fn open(
 }
 
 /// Handles a proxy request with an absolute URL.
-pub(crate) async fn absolute(server: &Server, request: Request<Incoming>) -> Response<Body> {
+pub(crate) async fn absolute(server: &AgentServer, request: Request<Incoming>) -> Response<Body> {
     let state = &server.state;
     let uri = request.uri();
-    let endpoint = uri.authority().and_then(|a| Endpoint::of(a, Some(80)));
+    let endpoint = uri.authority().and_then(|a| ProxyTarget::of(a, Some(80)));
     let (Some(endpoint), true) = (endpoint, uri.scheme() == Some(&Scheme::HTTP)) else {
         return refuse(&bad("the proxy supports only http:// URLs and CONNECT"));
     };
@@ -170,8 +170,8 @@ pub(crate) async fn absolute(server: &Server, request: Request<Incoming>) -> Res
 
 /// Handles a request inside a tunnel to a bound endpoint.
 pub(crate) async fn bound(
-    state: &Arc<AppState>,
-    endpoint: &Endpoint,
+    state: &Arc<AgentState>,
+    endpoint: &ProxyTarget,
     request: Request<Incoming>,
 ) -> Response<Body> {
     // Another host name at the same address may belong to somebody else.
@@ -179,7 +179,7 @@ pub(crate) async fn bound(
         let host = request.headers().get(HOST)?.to_str().ok()?;
         host.parse().ok()
     });
-    let meant = host.and_then(|authority| Endpoint::of(&authority, Some(443)));
+    let meant = host.and_then(|authority| ProxyTarget::of(&authority, Some(443)));
     if meant.as_ref() != Some(endpoint) {
         return refuse(&bad(&format!(
             "this tunnel leads only to {}",
@@ -191,8 +191,8 @@ pub(crate) async fn bound(
 
 /// Forwards a request over `connection`, or over a pooled connection to `endpoint`.
 async fn forward(
-    state: &Arc<AppState>,
-    endpoint: &Endpoint,
+    state: &Arc<AgentState>,
+    endpoint: &ProxyTarget,
     scheme: Scheme,
     connection: Option<TcpStream>,
     request: Request<Incoming>,
@@ -211,8 +211,8 @@ async fn forward(
 }
 
 async fn exchange(
-    state: &Arc<AppState>,
-    endpoint: &Endpoint,
+    state: &Arc<AgentState>,
+    endpoint: &ProxyTarget,
     scheme: Scheme,
     mut connection: Option<TcpStream>,
     request: Request<Incoming>,
@@ -227,7 +227,7 @@ async fn exchange(
     span.add_to(&mut head.headers);
     let head = Request::from_parts(head, ());
     let snapshot = state.client.snapshot();
-    let content = Content::read(&snapshot, endpoint, &head, incoming, &state.limits);
+    let content = OriginalBody::read(&snapshot, endpoint, &head, incoming, &state.limits);
     let mut content = timeout_at(deadline, content)
         .await
         .map_err(|_| bad("the body did not arrive in time"))??;
@@ -285,7 +285,7 @@ async fn exchange(
 /// The credential that is bound to an endpoint. `None` if there are several: any of them may have been refused.
 fn bound_credential<'a>(
     snapshot: &'a Snapshot,
-    endpoint: &Endpoint,
+    endpoint: &ProxyTarget,
 ) -> Option<(Credential<'a>, &'a Binding)> {
     let credentials = snapshot.credentials();
     let mut bound = credentials.filter_map(|credential| {
@@ -297,9 +297,9 @@ fn bound_credential<'a>(
 
 /// The request to an endpoint.
 fn outgoing(
-    endpoint: &Endpoint,
+    endpoint: &ProxyTarget,
     scheme: &Scheme,
-    resolved: Resolved,
+    resolved: ResolvedRequest,
 ) -> Result<Request<Body>, ErrorResponse> {
     let mut outgoing = resolved.head;
     let path = outgoing.uri().path_and_query().cloned();
@@ -314,18 +314,20 @@ fn outgoing(
     Ok(outgoing.map(|()| resolved.body))
 }
 
-fn failed(endpoint: &Endpoint, failure: &Failure) -> ErrorResponse {
+fn failed(endpoint: &ProxyTarget, failure: &UpstreamFailure) -> ErrorResponse {
     match failure {
-        Failure::ResponseTimeout => ErrorResponse::new(
+        UpstreamFailure::ResponseTimeout => ErrorResponse::new(
             StatusCode::GATEWAY_TIMEOUT,
             "upstream-late",
             format!("{}: {failure}", endpoint.authority()),
         ),
-        Failure::Unreachable(_) | Failure::Broken(_) => unreachable(endpoint, &failure.to_string()),
+        UpstreamFailure::Unreachable(_) | UpstreamFailure::Broken(_) => {
+            unreachable(endpoint, &failure.to_string())
+        }
     }
 }
 
-fn unconnected(endpoint: &Endpoint, error: &NoConnection) -> ErrorResponse {
+fn unconnected(endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
     match error {
         NoConnection::Unreachable(cause) => unreachable(endpoint, &cause.to_string()),
         NoConnection::Local(_) | NoConnection::Own => {
@@ -335,12 +337,12 @@ fn unconnected(endpoint: &Endpoint, error: &NoConnection) -> ErrorResponse {
     }
 }
 
-fn unreachable(endpoint: &Endpoint, cause: &str) -> ErrorResponse {
+fn unreachable(endpoint: &ProxyTarget, cause: &str) -> ErrorResponse {
     let text = format!("{}: {cause}", endpoint.authority());
     ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-unreachable", text)
 }
 
-fn unbound(endpoint: &Endpoint) -> ErrorResponse {
+fn unbound(endpoint: &ProxyTarget) -> ErrorResponse {
     let text = format!(
         "no credential is bound to {}, and the settings forbid other destinations",
         endpoint.authority()

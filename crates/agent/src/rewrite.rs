@@ -3,12 +3,12 @@
 use http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::call::{Call, is_version};
+use crate::call::{RoutableCall, is_version};
 use crate::json_object::JsonObject;
 
 /// The upstream of a route.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Target<'a> {
+pub(crate) struct RouteTarget<'a> {
     /// An http(s) URL without a trailing slash.
     pub(crate) base_url: &'a str,
     pub(crate) model: &'a str,
@@ -21,7 +21,7 @@ pub(crate) struct Target<'a> {
 /// The version that Vertex AI requires in the body for Anthropic's models.
 const VERTEX_ANTHROPIC: &str = "vertex-2023-10-16";
 
-impl Target<'_> {
+impl RouteTarget<'_> {
     /// The URL of a call; `streamed` says whether the response is streamed.
     ///
     /// * With the model in the path: `BASE/MODEL`, then the override or the call's action
@@ -30,10 +30,10 @@ impl Target<'_> {
     ///   contains one.
     ///
     /// # Errors
-    /// What is wrong with the route.
+    /// Describes why the route cannot be used.
     pub(crate) fn uri(
         &self,
-        call: &Call,
+        call: &RoutableCall,
         streamed: bool,
         query: Option<&str>,
     ) -> Result<Uri, String> {
@@ -44,7 +44,9 @@ impl Target<'_> {
         let model = segment(self.model);
         let path = match (self.model_in_path, self.path_override) {
             // Vertex AI implements token counting as a model of its own, so the override does not apply.
-            (true, _) if *call == Call::CountTokens => "/count-tokens:rawPredict".to_owned(),
+            (true, _) if *call == RoutableCall::CountTokens => {
+                "/count-tokens:rawPredict".to_owned()
+            }
             (true, Some(end)) => format!("/{model}{}", streaming(end, streamed)),
             (true, None) => format!("/{model}{}", action(call, streamed)),
             (false, Some(path)) => path.to_owned(),
@@ -64,41 +66,43 @@ impl Target<'_> {
     }
 
     /// Sets the route's model where the upstream expects it.
-    pub(crate) fn body(&self, call: &Call, members: &mut JsonObject) {
+    pub(crate) fn body(&self, call: &RoutableCall, members: &mut JsonObject) {
         match call {
-            Call::CountTokens => members.set("model", self.model),
-            Call::Generate { .. } => {
+            RoutableCall::CountTokens => members.set("model", self.model),
+            RoutableCall::Generate { .. } => {
                 if members.has("model") {
                     members.set("model", self.model);
                 }
             }
-            Call::Messages { .. } if self.model_in_path => {
+            RoutableCall::Messages { .. } if self.model_in_path => {
                 members.remove("model");
                 if !members.has("anthropic_version") {
                     members.set("anthropic_version", VERTEX_ANTHROPIC);
                 }
             }
-            Call::Messages { streamed } => {
+            RoutableCall::Messages { streamed } => {
                 members.set("model", self.model);
                 members.remove("anthropic_version");
                 if let Some(streamed) = streamed {
                     members.set("stream", *streamed);
                 }
             }
-            Call::OpenAi(_) if self.model_in_path => members.remove("model"),
-            Call::OpenAi(_) => members.set("model", self.model),
-            Call::Models => {}
+            RoutableCall::OpenAi(_) if self.model_in_path => members.remove("model"),
+            RoutableCall::OpenAi(_) => members.set("model", self.model),
+            RoutableCall::Models => {}
         }
     }
 }
 
 /// The path after the model.
-fn action(call: &Call, streamed: bool) -> String {
+fn action(call: &RoutableCall, streamed: bool) -> String {
     match call {
-        Call::OpenAi(tail) => format!("/{tail}"),
-        Call::Messages { .. } | Call::CountTokens => streaming(":rawPredict", streamed),
-        Call::Generate { action, .. } => format!(":{action}"),
-        Call::Models => String::new(),
+        RoutableCall::OpenAi(tail) => format!("/{tail}"),
+        RoutableCall::Messages { .. } | RoutableCall::CountTokens => {
+            streaming(":rawPredict", streamed)
+        }
+        RoutableCall::Generate { action, .. } => format!(":{action}"),
+        RoutableCall::Models => String::new(),
     }
 }
 
@@ -112,13 +116,15 @@ fn streaming(action: &str, streamed: bool) -> String {
 }
 
 /// Version and path of a call in its vendor's own API.
-fn own(call: &Call, model: &str) -> (String, String) {
+fn own(call: &RoutableCall, model: &str) -> (String, String) {
     match call {
-        Call::OpenAi(tail) => ("v1".to_owned(), (*tail).to_owned()),
-        Call::Messages { .. } => ("v1".to_owned(), "messages".to_owned()),
-        Call::CountTokens => ("v1".to_owned(), "messages/count_tokens".to_owned()),
-        Call::Generate { version, action } => (version.clone(), format!("models/{model}:{action}")),
-        Call::Models => ("v1".to_owned(), "models".to_owned()),
+        RoutableCall::OpenAi(tail) => ("v1".to_owned(), (*tail).to_owned()),
+        RoutableCall::Messages { .. } => ("v1".to_owned(), "messages".to_owned()),
+        RoutableCall::CountTokens => ("v1".to_owned(), "messages/count_tokens".to_owned()),
+        RoutableCall::Generate { version, action } => {
+            (version.clone(), format!("models/{model}:{action}"))
+        }
+        RoutableCall::Models => ("v1".to_owned(), "models".to_owned()),
     }
 }
 
@@ -147,8 +153,8 @@ mod tests {
     const PUBLISHER: &str =
         "https://aiplatform.example/v1/projects/p/locations/l/publishers/anthropic/models";
 
-    fn target(base_url: &'static str) -> Target<'static> {
-        Target {
+    fn target(base_url: &'static str) -> RouteTarget<'static> {
+        RouteTarget {
             base_url,
             model: "m",
             model_in_path: false,
@@ -156,8 +162,8 @@ mod tests {
         }
     }
 
-    fn check(target: Target<'_>, path: &str, streamed: bool, expected: &str) {
-        let call = Call::of(&Method::POST, path).unwrap();
+    fn check(target: RouteTarget<'_>, path: &str, streamed: bool, expected: &str) {
+        let call = RoutableCall::of(&Method::POST, path).unwrap();
         let uri = target.uri(&call, streamed, None).unwrap();
         assert_eq!(uri.to_string(), expected, "{path}");
     }
@@ -207,7 +213,7 @@ mod tests {
 
     #[test]
     fn a_model_in_the_path_is_put_there_with_the_action_that_the_call_means() {
-        let vertex = Target {
+        let vertex = RouteTarget {
             model_in_path: true,
             ..target(PUBLISHER)
         };
@@ -234,7 +240,7 @@ mod tests {
             ("/invoke", true, "m/invoke"),
             ("", false, "m"),
         ] {
-            let overridden = Target {
+            let overridden = RouteTarget {
                 path_override: Some(end),
                 ..vertex
             };
@@ -249,7 +255,7 @@ mod tests {
             ("/mine", "https://api.example/v1/mine"),
             ("", "https://api.example/v1"),
         ] {
-            let target = Target {
+            let target = RouteTarget {
                 path_override: Some(path),
                 ..target("https://api.example/v1")
             };
@@ -264,7 +270,7 @@ mod tests {
             ("a/../b", "a%2F..%2Fb"),
             ("a:b?c#d", "a%3Ab%3Fc%23d"),
         ] {
-            let target = Target {
+            let target = RouteTarget {
                 model,
                 model_in_path: true,
                 ..target("https://h/models")
@@ -280,7 +286,8 @@ mod tests {
 
     #[test]
     fn the_query_stays() {
-        let call = Call::of(&Method::POST, "/v1beta/models/x:streamGenerateContent").unwrap();
+        let call =
+            RoutableCall::of(&Method::POST, "/v1beta/models/x:streamGenerateContent").unwrap();
         let uri = target("https://g")
             .uri(&call, true, Some("alt=sse"))
             .unwrap();
@@ -294,7 +301,9 @@ mod tests {
     fn a_base_url_that_is_none_is_said() {
         for base in ["", "api.example", "https://", "https://a b"] {
             assert!(
-                target(base).uri(&Call::Models, false, None).is_err(),
+                target(base)
+                    .uri(&RoutableCall::Models, false, None)
+                    .is_err(),
                 "{base}"
             );
         }
@@ -303,7 +312,7 @@ mod tests {
     #[test]
     fn the_model_stands_where_the_upstream_looks_for_it() {
         let plain = target("https://h");
-        let in_path = Target {
+        let in_path = RouteTarget {
             model_in_path: true,
             ..plain
         };
@@ -353,7 +362,7 @@ mod tests {
                 r#"{"model":"m","stream":true}"#,
             ),
         ] {
-            let call = Call::of(&Method::POST, path).unwrap();
+            let call = RoutableCall::of(&Method::POST, path).unwrap();
             let mut members = JsonObject::parse(given.as_bytes()).unwrap();
             target.body(&call, &mut members);
             assert_eq!(

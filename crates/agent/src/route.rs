@@ -9,9 +9,9 @@ use std::time::Duration;
 use evermint_client::{Route, Snapshot};
 use http::{HeaderName, StatusCode};
 
-use crate::call::Call;
+use crate::call::RoutableCall;
 use crate::error_response::ErrorResponse;
-use crate::rewrite::Target;
+use crate::rewrite::RouteTarget;
 
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route");
 
@@ -37,7 +37,7 @@ pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
 pub(crate) fn choose<'a>(
     snapshot: &'a Snapshot,
     named: Option<&str>,
-    call: &Call,
+    call: &RoutableCall,
 ) -> Result<Route<'a>, ErrorResponse> {
     if !snapshot.is_ready() {
         return Err(ErrorResponse::temporary(
@@ -83,8 +83,8 @@ fn speaks(protocols: &[String], protocol: &str) -> bool {
     protocols.is_empty() || protocols.iter().any(|p| p == protocol)
 }
 
-pub(crate) fn target<'a>(route: Route<'a>) -> Target<'a> {
-    Target {
+pub(crate) fn target<'a>(route: Route<'a>) -> RouteTarget<'a> {
+    RouteTarget {
         base_url: route.base_url(),
         model: route.model(),
         model_in_path: route.model_in_path(),

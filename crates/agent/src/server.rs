@@ -22,8 +22,8 @@ use tokio_util::task::TaskTracker;
 use crate::body::Body;
 use crate::ca::{HostCertificate, OWN_HOSTS, host_of, is_own_host};
 use crate::error_response::text;
-use crate::proxy::Endpoint;
-use crate::state::AppState;
+use crate::proxy::ProxyTarget;
+use crate::state::AgentState;
 use crate::{inference, local, proxy};
 
 /// Maximum number of connections of both listeners together. More wait in the kernel's queue.
@@ -51,13 +51,13 @@ pub(crate) enum ConnectionKind {
     /// Inside a tunnel to `inference.local`.
     Inference,
     /// Inside a tunnel to an endpoint that a credential is bound to.
-    Bound(Endpoint),
+    Bound(ProxyTarget),
 }
 
 #[derive(Clone)]
-pub(crate) struct Server {
-    pub(crate) state: Arc<AppState>,
-    pub(crate) local: Arc<local::Local>,
+pub(crate) struct AgentServer {
+    pub(crate) state: Arc<AgentState>,
+    pub(crate) local: Arc<local::LocalEndpoints>,
     /// Cancelled when no new requests are accepted.
     drain: CancellationToken,
     /// Cancelled when running requests must stop.
@@ -66,8 +66,8 @@ pub(crate) struct Server {
     connections: Arc<Semaphore>,
 }
 
-impl Server {
-    pub(crate) fn new(state: Arc<AppState>, local: Arc<local::Local>) -> Self {
+impl AgentServer {
+    pub(crate) fn new(state: Arc<AgentState>, local: Arc<local::LocalEndpoints>) -> Self {
         Self {
             state,
             local,

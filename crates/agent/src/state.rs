@@ -9,13 +9,13 @@ use crate::config::{EchoedTokens, Unbound};
 use crate::destination::Destinations;
 use crate::metrics::Metrics;
 use crate::rejected_token::RejectedTokens;
-use crate::upstream::{Limits, Upstream};
+use crate::upstream::{UpstreamClient, UpstreamLimits};
 
-pub(crate) struct AppState {
+pub(crate) struct AgentState {
     pub(crate) client: Client,
-    pub(crate) upstream: Upstream,
+    pub(crate) upstream: UpstreamClient,
     pub(crate) ca: Ca,
-    pub(crate) limits: Limits,
+    pub(crate) limits: UpstreamLimits,
     pub(crate) unbound: Unbound,
     pub(crate) echoed_tokens: EchoedTokens,
     pub(crate) destinations: Destinations,

@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_between_neighbours_ends_here() {
+    fn hop_by_hop_headers_are_removed() {
         let mut map = headers(&[
             ("connection", "close, x-mine"),
             ("x-mine", "v"),

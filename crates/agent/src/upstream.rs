@@ -18,11 +18,11 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::body::Body;
-use crate::connector::Connector;
+use crate::connector::TcpConnector;
 
 /// Limits of calls to upstreams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct UpstreamLimits {
     /// Timeout of a TCP connection.
     pub connect: Duration,
     /// How long a response may send nothing while the caller reads.
@@ -37,7 +37,7 @@ pub struct Limits {
     pub rotation: Duration,
 }
 
-impl Default for Limits {
+impl Default for UpstreamLimits {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(10),
@@ -56,12 +56,12 @@ const POOL_IDLE: Duration = Duration::from_secs(60);
 const POOL_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Upstream {
-    client: Client<HttpsConnector<Connector>, Body>,
+pub(crate) struct UpstreamClient {
+    client: Client<HttpsConnector<TcpConnector>, Body>,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum UpstreamFailure {
     /// The request was not sent.
     #[error("cannot connect: {0}")]
     Unreachable(String),
@@ -73,7 +73,7 @@ pub(crate) enum Failure {
     ResponseTimeout,
 }
 
-impl Upstream {
+impl UpstreamClient {
     /// Trusts the system's CA certificates and `authorities`.
     pub(crate) fn new(
         connect: Duration,
@@ -98,7 +98,7 @@ impl Upstream {
             .with_tls_config(tls)
             .https_or_http()
             .enable_all_versions()
-            .wrap_connector(Connector::new(tcp, proxies));
+            .wrap_connector(TcpConnector::new(tcp, proxies));
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .timer(TokioTimer::new())
@@ -112,17 +112,19 @@ impl Upstream {
     /// Sends a request and waits for the response headers. Dropping the future cancels the call.
     ///
     /// # Errors
-    /// [`Failure`].
+    /// [`UpstreamFailure`].
     pub(crate) async fn call(
         &self,
         request: Request<Body>,
         deadline: Instant,
-    ) -> Result<Response<Incoming>, Failure> {
+    ) -> Result<Response<Incoming>, UpstreamFailure> {
         match timeout_at(deadline, self.client.request(request)).await {
             Ok(Ok(response)) => Ok(response),
-            Ok(Err(error)) if error.is_connect() => Err(Failure::Unreachable(root_cause(&error))),
-            Ok(Err(error)) => Err(Failure::Broken(root_cause(&error))),
-            Err(_) => Err(Failure::ResponseTimeout),
+            Ok(Err(error)) if error.is_connect() => {
+                Err(UpstreamFailure::Unreachable(root_cause(&error)))
+            }
+            Ok(Err(error)) => Err(UpstreamFailure::Broken(root_cause(&error))),
+            Err(_) => Err(UpstreamFailure::ResponseTimeout),
         }
     }
 }
@@ -130,12 +132,12 @@ impl Upstream {
 /// Sends one request over a new connection.
 ///
 /// # Errors
-/// [`Failure`].
+/// [`UpstreamFailure`].
 pub(crate) async fn call_over(
     connection: TcpStream,
     mut request: Request<Body>,
     deadline: Instant,
-) -> Result<Response<Incoming>, Failure> {
+) -> Result<Response<Incoming>, UpstreamFailure> {
     let calling = async {
         let (mut sender, driver) = http1::handshake(TokioIo::new(connection)).await?;
         tokio::spawn(driver);
@@ -148,8 +150,10 @@ pub(crate) async fn call_over(
         sender.send_request(request).await
     };
     match timeout_at(deadline, calling).await {
-        Ok(answer) => answer.map_err(|error: hyper::Error| Failure::Broken(root_cause(&error))),
-        Err(_) => Err(Failure::ResponseTimeout),
+        Ok(answer) => {
+            answer.map_err(|error: hyper::Error| UpstreamFailure::Broken(root_cause(&error)))
+        }
+        Err(_) => Err(UpstreamFailure::ResponseTimeout),
     }
 }
 

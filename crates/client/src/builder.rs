@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::transport::Certificate;
 
-use crate::cache::Cache;
+use crate::cache::NewestBundle;
 use crate::client::Client;
 use crate::clock::SystemClock;
 use crate::connections::{Connections, check_ca};
@@ -29,7 +29,7 @@ use crate::resolve::{Addresses, PeriodicLookup, Resolve, SystemResolver};
 use crate::sandbox_token::{InitialToken, Renewals, TokenRenewer};
 use crate::scheduler::Scheduler;
 use crate::snapshot::Snapshot;
-use crate::state::{ClientState, Progress};
+use crate::state::{ClientState, ReaderNotifications};
 use crate::timing::Timing;
 use crate::token_file::TokenFile;
 use crate::token_source::TokenSource;
@@ -206,7 +206,7 @@ impl Builder {
             tasks.spawn_on(renewer.run(), &runtime);
             source = Some(sandbox_token);
         }
-        let (progress_in, progress) = watch::channel(Progress::default());
+        let (progress_in, progress) = watch::channel(ReaderNotifications::default());
         let known: Addresses = urls
             .iter()
             .map(|url| url.address().into_iter().collect())
@@ -239,7 +239,7 @@ impl Builder {
             workspace: self.workspace,
             max_staleness: self.max_staleness,
             clock: Arc::clone(&self.clock),
-            cache: Cache::default(),
+            cache: NewestBundle::default(),
             placeholders: Arc::default(),
             endpoints: Endpoints::new(backoff, preferred, jitter()),
             next_failback: Instant::now() + self.timing.failback,

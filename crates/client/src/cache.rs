@@ -8,13 +8,13 @@ use evermint_core::id::Position;
 use evermint_core::time::{MonoMs, UnixMs};
 use evermint_proto::v1;
 
-use crate::content::Content;
+use crate::content::BundleContent;
 use crate::server_clock::ServerClock;
 
 /// A bundle, or a heartbeat about the bundle that the client already has.
 #[derive(Debug)]
-pub(crate) struct BundleUpdate {
-    pub(crate) content: Option<Content>,
+pub(crate) struct ReceivedUpdate {
+    pub(crate) content: Option<BundleContent>,
     pub(crate) generation: Position,
     pub(crate) server_time: UnixMs,
     pub(crate) staleness: Duration,
@@ -59,7 +59,7 @@ pub(crate) enum CacheChange {
 
 /// The newest bundle that any replica has sent.
 #[derive(Debug, Default)]
-pub(crate) struct Cache {
+pub(crate) struct NewestBundle {
     /// The highest generation seen; survives the deletion of the sandbox.
     newest_generation: SeenGeneration,
     held: Option<CachedBundle>,
@@ -68,14 +68,14 @@ pub(crate) struct Cache {
 /// A bundle and its times.
 #[derive(Clone, Debug)]
 pub(crate) struct CachedBundle {
-    pub(crate) content: Arc<Content>,
+    pub(crate) content: Arc<BundleContent>,
     pub(crate) generation: Position,
     pub(crate) clock: ServerClock,
     /// The content was the newest at this time of the cluster clock.
     pub(crate) fresh_as_of: UnixMs,
 }
 
-impl Cache {
+impl NewestBundle {
     /// The `min_generation` of the next request.
     pub(crate) fn newest_generation(&self) -> Position {
         self.newest_generation.newest().unwrap_or_default()
@@ -95,7 +95,7 @@ impl Cache {
     /// Stores an update, or rejects it and changes nothing.
     pub(crate) fn update(
         &mut self,
-        update: BundleUpdate,
+        update: ReceivedUpdate,
         arrival: Arrival,
     ) -> Result<CacheChange, RejectedUpdate> {
         if let Arrival::Answer { sent, received } = arrival
@@ -153,7 +153,7 @@ impl Cache {
     }
 }
 
-impl BundleUpdate {
+impl ReceivedUpdate {
     /// `None` if the response contains no bundle.
     pub(crate) fn answer(answer: v1::GetBundleResponse) -> Option<Self> {
         let bundle = answer.bundle?;
@@ -182,9 +182,9 @@ mod tests {
 
     const START: u64 = 1_800_000_000_000;
 
-    fn bundle(generation: u64, revision: &str) -> BundleUpdate {
-        BundleUpdate {
-            content: Some(Content::from(v1::Bundle {
+    fn bundle(generation: u64, revision: &str) -> ReceivedUpdate {
+        ReceivedUpdate {
+            content: Some(BundleContent::from(v1::Bundle {
                 revision: revision.to_owned(),
                 ..v1::Bundle::default()
             })),
@@ -192,8 +192,8 @@ mod tests {
         }
     }
 
-    fn beat(generation: u64) -> BundleUpdate {
-        BundleUpdate {
+    fn beat(generation: u64) -> ReceivedUpdate {
+        ReceivedUpdate {
             content: None,
             generation: Position(generation),
             server_time: UnixMs(START),
@@ -245,7 +245,7 @@ mod tests {
             ),
             ("an older heartbeat", beat(6), OLDER, "a"),
         ] {
-            let mut cache = Cache::default();
+            let mut cache = NewestBundle::default();
             cache.update(bundle(7, "a"), at(0)).unwrap();
             let generation = update.generation;
             assert_eq!(cache.update(update, at(10)), expected, "{what}");
@@ -266,14 +266,14 @@ mod tests {
 
     #[test]
     fn a_heartbeat_about_nothing_is_refused() {
-        let mut cache = Cache::default();
+        let mut cache = NewestBundle::default();
         assert_eq!(cache.update(beat(7), at(0)), Err(RejectedUpdate::NoBundle));
         assert_eq!(cache.newest_generation(), Position(0));
     }
 
     #[test]
     fn an_answer_that_outlasted_a_sleep_is_asked_for_again() {
-        let mut cache = Cache::default();
+        let mut cache = NewestBundle::default();
         for (received, expected) in [
             (7_200_000, Err(RejectedUpdate::Suspended)),
             (60_001, Err(RejectedUpdate::Suspended)),
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_refused_bundle_does_not_freshen_the_one_that_is_held() {
-        let mut cache = Cache::default();
+        let mut cache = NewestBundle::default();
         cache.update(bundle(7, "a"), at(0)).unwrap();
         let before = cache.held().unwrap().clone();
         let mut older = bundle(6, "b");
@@ -309,13 +309,13 @@ mod tests {
 
     #[test]
     fn freshness_counts_from_the_newest_contact_with_a_leader() {
-        let mut cache = Cache::default();
+        let mut cache = NewestBundle::default();
         for (server_time, staleness, fresh_as_of) in [
             (START + 1_000, 400, START + 600),
             (START + 2_000, 5_000, START + 600),
             (START + 3_000, 0, START + 3_000),
         ] {
-            let update = BundleUpdate {
+            let update = ReceivedUpdate {
                 server_time: UnixMs(server_time),
                 staleness: Duration::from_millis(staleness),
                 ..bundle(7, "a")
@@ -326,8 +326,8 @@ mod tests {
     }
 
     #[test]
-    fn the_fence_outlives_a_deletion() {
-        let mut cache = Cache::default();
+    fn the_seen_generation_survives_a_deletion() {
+        let mut cache = NewestBundle::default();
         assert!(!cache.clear());
         cache.update(bundle(7, "a"), at(0)).unwrap();
         assert!(cache.clear());

@@ -12,7 +12,7 @@ use crate::error::Error;
 use crate::metrics::{self, Metrics};
 use crate::report::Report;
 use crate::snapshot::Snapshot;
-use crate::state::{ClientState, Progress};
+use crate::state::{ClientState, ReaderNotifications};
 
 /// Follows the bundle of one sandbox in the background until the last clone is dropped.
 #[derive(Clone)]
@@ -20,7 +20,7 @@ pub struct Client(Arc<Inner>);
 
 struct Inner {
     state: Arc<ClientState>,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<ReaderNotifications>,
     /// Dropping the set stops the tasks.
     _tasks: JoinSet<()>,
 }
@@ -33,7 +33,7 @@ impl Client {
 
     pub(crate) fn new(
         state: Arc<ClientState>,
-        progress: watch::Receiver<Progress>,
+        progress: watch::Receiver<ReaderNotifications>,
         tasks: JoinSet<()>,
     ) -> Self {
         Self(Arc::new(Inner {
@@ -130,7 +130,7 @@ impl fmt::Debug for Client {
 #[derive(Clone, Debug)]
 pub struct Changes {
     state: Arc<ClientState>,
-    progress: watch::Receiver<Progress>,
+    progress: watch::Receiver<ReaderNotifications>,
     version: u64,
 }
 

@@ -16,8 +16,8 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::{Certificate, Channel, Endpoint};
 use tonic::{Request, Streaming};
 
-use crate::endpoints::Target;
-use crate::failure::Failure;
+use crate::endpoints::EndpointAddress;
+use crate::failure::CallFailure;
 use crate::timing::Timing;
 use crate::token_source::TokenSource;
 use crate::url::Url;
@@ -33,18 +33,18 @@ pub(crate) struct Connections {
     pub(crate) source: Option<Arc<dyn TokenSource>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timing: Timing,
-    pub(crate) channels: HashMap<Target, Channel>,
+    pub(crate) channels: HashMap<EndpointAddress, Channel>,
 }
 
 /// A response, with the time of its request on this machine's clock.
-pub(crate) struct Answer<T> {
+pub(crate) struct TimedResponse<T> {
     pub(crate) sent: MonoMs,
     pub(crate) message: T,
 }
 
 /// A stream and its first message.
-pub(crate) type Begun = (
-    Answer<v1::WatchBundleResponse>,
+pub(crate) type OpenStream = (
+    TimedResponse<v1::WatchBundleResponse>,
     Streaming<v1::WatchBundleResponse>,
 );
 
@@ -52,31 +52,33 @@ impl Connections {
     /// Requests the bundle once.
     pub(crate) async fn call(
         &mut self,
-        target: Target,
+        target: EndpointAddress,
         request: v1::GetBundleRequest,
-    ) -> Result<Answer<v1::GetBundleResponse>, Failure> {
+    ) -> Result<TimedResponse<v1::GetBundleResponse>, CallFailure> {
         let bound = self.timing.attempt;
         let mut client = self.client(target)?;
         let attempt = async {
             let request = authenticated(self.source.as_deref(), request).await?;
             let sent = self.clock.read().boot;
             let answer = client.get_bundle(request).await;
-            let message = answer.map_err(|s| Failure::of_call(&s))?.into_inner();
-            Ok(Answer { sent, message })
+            let message = answer.map_err(|s| CallFailure::of_call(&s))?.into_inner();
+            Ok(TimedResponse { sent, message })
         };
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
             self.channels.remove(&target);
-            Err(Failure::transient(format!("no answer within {bound:?}")))
+            Err(CallFailure::transient(format!(
+                "no answer within {bound:?}"
+            )))
         })
     }
 
     /// Opens a stream.
     pub(crate) async fn watch(
         &mut self,
-        target: Target,
+        target: EndpointAddress,
         request: v1::WatchBundleRequest,
-    ) -> Result<Begun, Failure> {
+    ) -> Result<OpenStream, CallFailure> {
         let bound = self.timing.attempt;
         let mut client = self.client(target)?;
         let attempt = async {
@@ -84,29 +86,29 @@ impl Connections {
             let sent = self.clock.read().boot;
             let answer = client.watch_bundle(request).await;
             let mut stream = answer
-                .map_err(|s| Failure::of_stream(&s, false))?
+                .map_err(|s| CallFailure::of_stream(&s, false))?
                 .into_inner();
             let message = next(&mut stream, bound).await?;
-            Ok((Answer { sent, message }, stream))
+            Ok((TimedResponse { sent, message }, stream))
         };
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
             self.channels.remove(&target);
-            Err(Failure::silent(bound))
+            Err(CallFailure::silent(bound))
         })
     }
 
     /// Closes the connections to endpoints that were removed.
-    pub(crate) fn retain(&mut self, stays: impl Fn(&Target) -> bool) {
+    pub(crate) fn retain(&mut self, stays: impl Fn(&EndpointAddress) -> bool) {
         self.channels.retain(|target, _| stays(target));
     }
 
-    fn client(&mut self, target: Target) -> Result<BundlesClient<Channel>, Failure> {
+    fn client(&mut self, target: EndpointAddress) -> Result<BundlesClient<Channel>, CallFailure> {
         let client = BundlesClient::new(self.channel(target)?);
         Ok(client.max_decoding_message_size(BUNDLE_MAX))
     }
 
-    pub(crate) fn channel(&mut self, target: Target) -> Result<Channel, Failure> {
+    pub(crate) fn channel(&mut self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         if let Some(channel) = self.channels.get(&target) {
             return Ok(channel.clone());
         }
@@ -116,7 +118,7 @@ impl Connections {
     }
 
     /// Connects to the address; TLS and requests name the URL's host.
-    fn connect(&self, target: Target) -> Result<Channel, Failure> {
+    fn connect(&self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         let url = &self.urls[target.url];
         let Timing {
             connect,
@@ -126,11 +128,11 @@ impl Connections {
         } = self.timing;
         // The connector does TLS, so tonic must not.
         let endpoint = Endpoint::from_shared(format!("http://{}", target.address));
-        let endpoint = endpoint.map_err(Failure::transient)?;
+        let endpoint = endpoint.map_err(CallFailure::transient)?;
         let endpoint = endpoint
             .origin(url.origin().clone())
             .user_agent(concat!("evermint-client/", env!("CARGO_PKG_VERSION")))
-            .map_err(Failure::transient)?
+            .map_err(CallFailure::transient)?
             .connect_timeout(connect)
             .tcp_keepalive(Some(keepalive))
             .http2_keep_alive_interval(keepalive)
@@ -139,10 +141,10 @@ impl Connections {
         let Some(name) = url.certified() else {
             return Ok(endpoint.connect_lazy());
         };
-        let name = ServerName::try_from(name).map_err(Failure::transient)?;
+        let name = ServerName::try_from(name).map_err(CallFailure::transient)?;
         let ca = self.ca.as_ref().map(AsRef::as_ref);
         let configs = evermint_tls::trusting(ca, self.certificate.clone());
-        let configs = configs.map_err(Failure::transient)?;
+        let configs = configs.map_err(CallFailure::transient)?;
         Ok(endpoint.connect_with_connector_lazy(Connector::new(configs, name)))
     }
 }
@@ -151,17 +153,17 @@ impl Connections {
 pub(crate) async fn authenticated<T>(
     source: Option<&dyn TokenSource>,
     message: T,
-) -> Result<Request<T>, Failure> {
+) -> Result<Request<T>, CallFailure> {
     let mut request = Request::new(message);
     if let Some(source) = source {
         let token = source
             .token()
             .await
-            .map_err(|e| Failure::transient(format!("no sandbox token: {e}")))?;
+            .map_err(|e| CallFailure::transient(format!("no sandbox token: {e}")))?;
         let text = token.expose_str().unwrap_or_default();
         let mut header: MetadataValue<_> = format!("Bearer {text}")
             .parse()
-            .map_err(|_| Failure::transient("the sandbox token is not a valid header value"))?;
+            .map_err(|_| CallFailure::transient("the sandbox token is not a valid header value"))?;
         header.set_sensitive(true);
         request.metadata_mut().insert("authorization", header);
     }
@@ -181,11 +183,11 @@ pub(crate) fn check_ca(ca: &Certificate) -> Result<(), String> {
 pub(crate) async fn next(
     stream: &mut Streaming<v1::WatchBundleResponse>,
     bound: Duration,
-) -> Result<v1::WatchBundleResponse, Failure> {
+) -> Result<v1::WatchBundleResponse, CallFailure> {
     match timeout(bound, stream.message()).await {
         Ok(Ok(Some(message))) => Ok(message),
-        Ok(Ok(None)) => Err(Failure::cut("it ended without a status")),
-        Ok(Err(status)) => Err(Failure::of_stream(&status, true)),
-        Err(_) => Err(Failure::silent(bound)),
+        Ok(Ok(None)) => Err(CallFailure::cut("it ended without a status")),
+        Ok(Err(status)) => Err(CallFailure::of_stream(&status, true)),
+        Err(_) => Err(CallFailure::silent(bound)),
     }
 }

@@ -15,7 +15,7 @@ use crate::placeholder::{Placeholders, SecretVariable};
 
 /// A bundle without its generation: exactly what the revision identifies.
 #[derive(Debug, Default)]
-pub(crate) struct Content {
+pub(crate) struct BundleContent {
     /// Without routes and credentials.
     pub(crate) bundle: v1::Bundle,
     pub(crate) routes: Vec<RouteContent>,
@@ -27,7 +27,7 @@ pub(crate) struct RouteContent {
     /// Without its token.
     pub(crate) route: v1::ResolvedRoute,
     pub(crate) auth: Auth,
-    pub(crate) slot: Slot,
+    pub(crate) slot: TokenSlot,
 }
 
 #[derive(Debug)]
@@ -36,11 +36,11 @@ pub(crate) struct CredentialContent {
     pub(crate) key: String,
     pub(crate) variables: Vec<Variable>,
     pub(crate) endpoints: Vec<Binding>,
-    pub(crate) slot: Slot,
+    pub(crate) slot: TokenSlot,
 }
 
 /// A token, or the reason why there is none.
-pub(crate) type Slot = Result<TokenContent, Unavailable>;
+pub(crate) type TokenSlot = Result<TokenContent, Unavailable>;
 
 #[derive(Debug)]
 pub(crate) struct TokenContent {
@@ -59,7 +59,7 @@ pub struct Unavailable {
     pub cause: String,
 }
 
-impl Content {
+impl BundleContent {
     /// The placeholders after this bundle, based on those `before` it.
     pub(crate) fn placeholders(&self, before: &Placeholders) -> Placeholders {
         let given = self.credentials.iter().flat_map(|credential| {
@@ -83,7 +83,7 @@ impl Content {
     }
 }
 
-impl From<v1::Bundle> for Content {
+impl From<v1::Bundle> for BundleContent {
     fn from(mut bundle: v1::Bundle) -> Self {
         let routes = std::mem::take(&mut bundle.routes);
         let credentials = std::mem::take(&mut bundle.credentials);
@@ -150,7 +150,7 @@ fn endpoint(endpoint: v1::EndpointBinding) -> Option<Binding> {
 }
 
 /// A value counts only if there is no reason against it.
-fn slot(token: Option<v1::Token>, unavailable: Option<v1::Unavailable>) -> Slot {
+fn slot(token: Option<v1::Token>, unavailable: Option<v1::Unavailable>) -> TokenSlot {
     match (token, unavailable) {
         (_, Some(unavailable)) => Err(Unavailable {
             verdict: verdict(unavailable.verdict()),

@@ -10,17 +10,17 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Streaming};
 
-use crate::cache::{Arrival, BundleUpdate, Cache, CacheChange, RejectedUpdate};
+use crate::cache::{Arrival, CacheChange, NewestBundle, ReceivedUpdate, RejectedUpdate};
 use crate::connections::{self, Connections};
-use crate::endpoints::{Endpoints, Selection, Target};
-use crate::failure::{Failure, Kind};
+use crate::endpoints::{EndpointAddress, Endpoints, Selection};
+use crate::failure::{CallFailure, CallFailureKind};
 use crate::names;
 use crate::placeholder::Placeholders;
 use crate::report::ActiveEndpoint;
 use crate::resolve::Addresses;
-use crate::scheduler::{Scheduler, Step};
+use crate::scheduler::{Scheduler, SchedulerStep};
 use crate::snapshot::Snapshot;
-use crate::state::{ClientState, Progress};
+use crate::state::{ClientState, ReaderNotifications};
 
 /// Connects the state machines of this crate with network and clock.
 pub(crate) struct Driver {
@@ -28,7 +28,7 @@ pub(crate) struct Driver {
     pub(crate) workspace: String,
     pub(crate) max_staleness: Duration,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) cache: Cache,
+    pub(crate) cache: NewestBundle,
     pub(crate) placeholders: Arc<Placeholders>,
     pub(crate) endpoints: Endpoints,
     pub(crate) scheduler: Scheduler,
@@ -36,12 +36,12 @@ pub(crate) struct Driver {
     pub(crate) addresses: watch::Receiver<Addresses>,
     pub(crate) addresses_wanted: Arc<Notify>,
     pub(crate) state: Arc<ClientState>,
-    pub(crate) progress: watch::Sender<Progress>,
+    pub(crate) progress: watch::Sender<ReaderNotifications>,
     pub(crate) since: Instant,
     /// When to try the preferred endpoint again while another one serves.
     pub(crate) next_failback: Instant,
     /// The endpoint that sent the last update; `None` before the first update and during an outage.
-    pub(crate) active_endpoint: Option<Target>,
+    pub(crate) active_endpoint: Option<EndpointAddress>,
     /// The current outage was logged.
     pub(crate) reported: bool,
 }
@@ -61,9 +61,9 @@ impl Driver {
             ) {
                 (Selection::NoAddress, _) => self.wait_for_address().await,
                 (Selection::Wait(pause), _) => self.wait_for_backoff(pause).await,
-                (Selection::Use(_), Step::Pause(pause)) => sleep(pause).await,
-                (Selection::Use(target), Step::Call) => self.call(target).await,
-                (Selection::Use(target), Step::Watch) => self.watch(target).await,
+                (Selection::Use(_), SchedulerStep::Pause(pause)) => sleep(pause).await,
+                (Selection::Use(target), SchedulerStep::Call) => self.call(target).await,
+                (Selection::Use(target), SchedulerStep::Watch) => self.watch(target).await,
             }
         }
     }
@@ -99,7 +99,7 @@ impl Driver {
     }
 
     /// Requests the bundle once and stores the response.
-    async fn ask(&mut self, target: Target) -> Result<(), Failure> {
+    async fn ask(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
         let request = v1::GetBundleRequest {
             sandbox: self.sandbox.clone(),
             workspace: self.workspace.clone(),
@@ -107,12 +107,12 @@ impl Driver {
             ..v1::GetBundleRequest::default()
         };
         let answer = self.connections.call(target, request).await?;
-        let update = BundleUpdate::answer(answer.message);
-        let update = update.ok_or_else(|| Failure::transient(RejectedUpdate::NoBundle))?;
+        let update = ReceivedUpdate::answer(answer.message);
+        let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
         self.update(target, update, Some(answer.sent))
     }
 
-    async fn call(&mut self, target: Target) {
+    async fn call(&mut self, target: EndpointAddress) {
         match self.ask(target).await {
             Ok(()) => {
                 self.state.counters.calls_answered.inc();
@@ -132,7 +132,7 @@ impl Driver {
         }
     }
 
-    async fn watch(&mut self, target: Target) {
+    async fn watch(&mut self, target: EndpointAddress) {
         let request = v1::WatchBundleRequest {
             sandbox: self.sandbox.clone(),
             workspace: self.workspace.clone(),
@@ -143,7 +143,7 @@ impl Driver {
         let began = Instant::now();
         let failure = match begun {
             Ok((first, stream)) => {
-                let update = BundleUpdate::message(first.message);
+                let update = ReceivedUpdate::message(first.message);
                 match self.update(target, update, Some(first.sent)) {
                     Ok(()) => match self.follow(target, stream).await {
                         Some(failure) => failure,
@@ -156,16 +156,18 @@ impl Driver {
         };
         let lived = began.elapsed();
         let suspicious = match failure.kind {
-            Kind::Cut(_) | Kind::Silent(_) => {
+            CallFailureKind::Cut(_) | CallFailureKind::Silent(_) => {
                 self.state.counters.streams_cut.inc();
                 self.scheduler.cut(lived)
             }
-            Kind::Transient(_) | Kind::Refused(_) | Kind::SandboxNotFound(_) => {
+            CallFailureKind::Transient(_)
+            | CallFailureKind::Refused(_)
+            | CallFailureKind::SandboxNotFound(_) => {
                 self.scheduler.ended(lived);
                 false
             }
         };
-        if suspicious && matches!(failure.kind, Kind::Cut(_)) {
+        if suspicious && matches!(failure.kind, CallFailureKind::Cut(_)) {
             // Either the stream or the endpoint failed: the next call to the endpoint shows which.
             tracing::debug!(
                         { names::ENDPOINT } = self.name(target),
@@ -181,9 +183,9 @@ impl Driver {
     /// because the preferred endpoint serves again.
     async fn follow(
         &mut self,
-        target: Target,
+        target: EndpointAddress,
         mut stream: Streaming<v1::WatchBundleResponse>,
-    ) -> Option<Failure> {
+    ) -> Option<CallFailure> {
         self.state.counters.streams_begun.inc();
         self.endpoints.serves(target);
         let silence = self.connections.timing.silence;
@@ -201,15 +203,15 @@ impl Driver {
             };
             let message = match message {
                 Ok(message) => message,
-                Err(failure) if matches!(failure.kind, Kind::Silent(_)) => {
-                    return Some(Failure::silent(silence));
+                Err(failure) if matches!(failure.kind, CallFailureKind::Silent(_)) => {
+                    return Some(CallFailure::silent(silence));
                 }
                 // The next stream is opened with the current token.
                 Err(failure) if failure.kind.is_end_of_token() => return None,
                 Err(failure) => return Some(failure),
             };
             arrival = Instant::now();
-            if let Err(failure) = self.update(target, BundleUpdate::message(message), None) {
+            if let Err(failure) = self.update(target, ReceivedUpdate::message(message), None) {
                 return Some(failure);
             }
             self.endpoints.succeeded(target);
@@ -219,10 +221,10 @@ impl Driver {
     /// Stores and publishes an update. `sent` is the time of the request if this is its response.
     fn update(
         &mut self,
-        target: Target,
-        update: BundleUpdate,
+        target: EndpointAddress,
+        update: ReceivedUpdate,
         sent: Option<MonoMs>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), CallFailure> {
         let received = self.clock.read().boot;
         let arrival = match sent {
             Some(sent) => Arrival::Answer { sent, received },
@@ -235,7 +237,7 @@ impl Driver {
             if let RejectedUpdate::Older(_) = rejected {
                 self.state.counters.older_refused.inc();
             }
-            Failure::transient(rejected)
+            CallFailure::transient(rejected)
         })?;
         if self.active_endpoint != Some(target) {
             if self.active_endpoint.is_some() {
@@ -292,7 +294,7 @@ impl Driver {
     }
 
     /// Records that an endpoint failed, so that another one is tried.
-    fn leave(&mut self, target: Target, failure: Failure) {
+    fn leave(&mut self, target: EndpointAddress, failure: CallFailure) {
         let (endpoint, cause) = (self.name(target), &failure.kind);
         if self.reported {
             tracing::debug!({ names::ENDPOINT } = endpoint, { names::CAUSE } = %cause, "endpoint failed");
@@ -300,7 +302,7 @@ impl Driver {
             tracing::warn!({ names::ENDPOINT } = endpoint, { names::CAUSE } = %cause, "endpoint failed");
         }
         let refusal = match failure.kind {
-            Kind::Refused(refusal) => {
+            CallFailureKind::Refused(refusal) => {
                 if let (Code::Unauthenticated, Some(source)) =
                     (refusal.code, &self.connections.source)
                 {
@@ -308,14 +310,16 @@ impl Driver {
                 }
                 Some(refusal)
             }
-            Kind::SandboxNotFound(refusal) => {
+            CallFailureKind::SandboxNotFound(refusal) => {
                 if self.cache.clear() {
                     tracing::warn!("the sandbox was deleted");
                     self.publish(CacheChange::Changed);
                 }
                 Some(refusal)
             }
-            Kind::Transient(_) | Kind::Cut(_) | Kind::Silent(_) => None,
+            CallFailureKind::Transient(_)
+            | CallFailureKind::Cut(_)
+            | CallFailureKind::Silent(_) => None,
         };
         if refusal.is_some() {
             self.state.counters.refusals.inc();
@@ -368,7 +372,7 @@ impl Driver {
             .retain(|target| self.endpoints.knows(*target));
     }
 
-    fn name(&self, target: Target) -> String {
+    fn name(&self, target: EndpointAddress) -> String {
         format!(
             "{} at {}",
             self.connections.urls[target.url], target.address

@@ -11,7 +11,7 @@ use crate::jitter::Jitter;
 
 /// One address of one URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Target {
+pub(crate) struct EndpointAddress {
     /// Index in the list of endpoints.
     pub(crate) url: usize,
     pub(crate) address: SocketAddr,
@@ -20,7 +20,7 @@ pub(crate) struct Target {
 /// The result of a selection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Selection {
-    Use(Target),
+    Use(EndpointAddress),
     /// Every endpoint failed recently: wait this long.
     Wait(Duration),
     /// No address is known.
@@ -40,7 +40,7 @@ pub(crate) struct Backoff {
 #[derive(Debug)]
 pub(crate) struct Endpoints {
     known: Vec<EndpointHealth>,
-    current: Option<Target>,
+    current: Option<EndpointAddress>,
     /// Index of the URL that is preferred.
     preferred: Option<usize>,
     backoff: Backoff,
@@ -49,7 +49,7 @@ pub(crate) struct Endpoints {
 
 #[derive(Debug)]
 struct EndpointHealth {
-    target: Target,
+    target: EndpointAddress,
     /// Random, so that the sandboxes of a cluster spread over its replicas.
     rank: u64,
     /// Number of failures in a row.
@@ -76,7 +76,7 @@ impl Endpoints {
         self.known
             .retain(|k| k.target.url != url || addresses.contains(&k.target.address));
         for address in addresses {
-            let target = Target {
+            let target = EndpointAddress {
                 url,
                 address: *address,
             };
@@ -93,7 +93,7 @@ impl Endpoints {
         }
     }
 
-    pub(crate) fn knows(&self, target: Target) -> bool {
+    pub(crate) fn knows(&self, target: EndpointAddress) -> bool {
         self.known.iter().any(|k| k.target == target)
     }
 
@@ -118,7 +118,7 @@ impl Endpoints {
     }
 
     /// The preferred endpoint, if another one is in use and its backoff is over.
-    pub(crate) fn better(&self, now: MonoMs) -> Option<Target> {
+    pub(crate) fn better(&self, now: MonoMs) -> Option<EndpointAddress> {
         let preferred = self.preferred?;
         if self.current.is_none_or(|current| current.url == preferred) {
             return None;
@@ -130,7 +130,7 @@ impl Endpoints {
 
     /// The endpoint began a stream. Its failures are not reset: an endpoint that begins streams and
     /// breaks them is not healthy.
-    pub(crate) fn serves(&mut self, target: Target) {
+    pub(crate) fn serves(&mut self, target: EndpointAddress) {
         if let Some(known) = self.find(target) {
             known.refusal = None;
             self.current = Some(target);
@@ -138,7 +138,7 @@ impl Endpoints {
     }
 
     /// The endpoint answered: resets its failures.
-    pub(crate) fn succeeded(&mut self, target: Target) {
+    pub(crate) fn succeeded(&mut self, target: EndpointAddress) {
         self.serves(target);
         if let Some(known) = self.find(target) {
             known.failures = 0;
@@ -148,7 +148,7 @@ impl Endpoints {
     /// The endpoint failed. `pushback` is the delay that it asked for.
     pub(crate) fn failed(
         &mut self,
-        target: Target,
+        target: EndpointAddress,
         now: MonoMs,
         refusal: Option<Refusal>,
         pushback: Option<Duration>,
@@ -174,7 +174,7 @@ impl Endpoints {
         self.known.iter().find_map(|k| k.refusal.as_ref())
     }
 
-    fn find(&mut self, target: Target) -> Option<&mut EndpointHealth> {
+    fn find(&mut self, target: EndpointAddress) -> Option<&mut EndpointHealth> {
         self.known.iter_mut().find(|k| k.target == target)
     }
 }
@@ -192,8 +192,8 @@ mod tests {
         SocketAddr::from(([10, 0, 0, host], 7600))
     }
 
-    fn target(host: u8) -> Target {
-        Target {
+    fn target(host: u8) -> EndpointAddress {
+        EndpointAddress {
             url: 0,
             address: address(host),
         }
@@ -205,14 +205,14 @@ mod tests {
         endpoints
     }
 
-    fn picked(endpoints: &Endpoints, now: u64) -> Target {
+    fn picked(endpoints: &Endpoints, now: u64) -> EndpointAddress {
         match endpoints.pick(MonoMs(now)) {
             Selection::Use(target) => target,
             other => panic!("{other:?}"),
         }
     }
 
-    fn fail(endpoints: &mut Endpoints, target: Target, now: u64) {
+    fn fail(endpoints: &mut Endpoints, target: EndpointAddress, now: u64) {
         endpoints.failed(target, MonoMs(now), None, None);
     }
 

@@ -19,15 +19,15 @@ const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// A failed call or stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Failure {
-    pub(crate) kind: Kind,
+pub(crate) struct CallFailure {
+    pub(crate) kind: CallFailureKind,
     /// The server asked for this delay before the next request.
     pub(crate) pushback: Option<Duration>,
 }
 
 /// Failure classes, by what the client does next.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Kind {
+pub(crate) enum CallFailureKind {
     /// Temporary: try another endpoint.
     #[error("{0}")]
     Transient(String),
@@ -46,24 +46,24 @@ pub(crate) enum Kind {
     Silent(Duration),
 }
 
-impl Failure {
+impl CallFailure {
     pub(crate) fn transient(cause: impl ToString) -> Self {
         Self {
-            kind: Kind::Transient(cause.to_string()),
+            kind: CallFailureKind::Transient(cause.to_string()),
             pushback: None,
         }
     }
 
     pub(crate) fn cut(cause: impl ToString) -> Self {
         Self {
-            kind: Kind::Cut(cause.to_string()),
+            kind: CallFailureKind::Cut(cause.to_string()),
             pushback: None,
         }
     }
 
     pub(crate) fn silent(bound: Duration) -> Self {
         Self {
-            kind: Kind::Silent(bound),
+            kind: CallFailureKind::Silent(bound),
             pushback: None,
         }
     }
@@ -78,14 +78,14 @@ impl Failure {
         };
         let kind = match status.code() {
             Code::NotFound if reason.as_deref() == Some("not-found") => {
-                Kind::SandboxNotFound(refusal())
+                CallFailureKind::SandboxNotFound(refusal())
             }
             Code::Unauthenticated
             | Code::PermissionDenied
             | Code::InvalidArgument
             | Code::NotFound
-            | Code::Unimplemented => Kind::Refused(refusal()),
-            _ => Kind::Transient(format!("{:?}: {}", status.code(), status.message())),
+            | Code::Unimplemented => CallFailureKind::Refused(refusal()),
+            _ => CallFailureKind::Transient(format!("{:?}: {}", status.code(), status.message())),
         };
         Self {
             kind,
@@ -111,7 +111,7 @@ impl Failure {
     }
 }
 
-impl Kind {
+impl CallFailureKind {
     /// Whether the stream ended because its token expired. The client may have a newer token.
     pub(crate) fn is_end_of_token(&self) -> bool {
         match self {
@@ -147,13 +147,13 @@ mod tests {
         status
     }
 
-    fn word(failure: &Failure) -> &'static str {
+    fn word(failure: &CallFailure) -> &'static str {
         match failure.kind {
-            Kind::Transient(_) => "transient",
-            Kind::Refused(_) => "refused",
-            Kind::SandboxNotFound(_) => "no sandbox",
-            Kind::Cut(_) => "cut",
-            Kind::Silent(_) => "silent",
+            CallFailureKind::Transient(_) => "transient",
+            CallFailureKind::Refused(_) => "refused",
+            CallFailureKind::SandboxNotFound(_) => "no sandbox",
+            CallFailureKind::Cut(_) => "cut",
+            CallFailureKind::Silent(_) => "silent",
         }
     }
 
@@ -205,9 +205,9 @@ mod tests {
         ] {
             let status = status(code, reason, None);
             let found = [
-                word(&Failure::of_call(&status)),
-                word(&Failure::of_stream(&status, false)),
-                word(&Failure::of_stream(&status, true)),
+                word(&CallFailure::of_call(&status)),
+                word(&CallFailure::of_stream(&status, false)),
+                word(&CallFailure::of_stream(&status, true)),
             ];
             assert_eq!(found, [call, opening, streaming], "{code:?} {reason:?}");
         }
@@ -222,7 +222,7 @@ mod tests {
             (None, None),
         ] {
             let status = status(Code::Unavailable, Some("behind"), text);
-            assert_eq!(Failure::of_call(&status).pushback, expected, "{text:?}");
+            assert_eq!(CallFailure::of_call(&status).pushback, expected, "{text:?}");
         }
     }
 }

@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use crate::connections::authenticated;
 use crate::error::Error;
-use crate::failure::{Failure, Kind};
+use crate::failure::{CallFailure, CallFailureKind};
 use crate::token_source::TokenSource;
 
 /// The cluster's answer to a report.
@@ -62,16 +62,17 @@ impl ActiveEndpoint {
             let answer = BundlesClient::new(self.channel.clone())
                 .report_token(request)
                 .await;
-            answer.map_err(|status| Failure::of_call(&status))
+            answer.map_err(|status| CallFailure::of_call(&status))
         };
         let answer = match timeout(self.bound, attempt).await {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(failure)) => {
                 return Err(match failure.kind {
-                    Kind::Refused(refusal) | Kind::SandboxNotFound(refusal) => refusal.into(),
-                    other @ (Kind::Transient(_) | Kind::Cut(_) | Kind::Silent(_)) => {
-                        Error::Unanswered(other.to_string())
-                    }
+                    CallFailureKind::Refused(refusal)
+                    | CallFailureKind::SandboxNotFound(refusal) => refusal.into(),
+                    other @ (CallFailureKind::Transient(_)
+                    | CallFailureKind::Cut(_)
+                    | CallFailureKind::Silent(_)) => Error::Unanswered(other.to_string()),
                 });
             }
             Err(_) => {

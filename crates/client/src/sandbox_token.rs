@@ -203,19 +203,21 @@ impl TokenRenewer {
                 return;
             }
             Ok(Err(problem)) => problem,
-            Err(_) => Problem::Transient("no answer in time".to_owned()),
+            Err(_) => RenewalProblem::Transient("no answer in time".to_owned()),
         };
         state.counters.renewals_failed.inc();
         self.renew_at = self.now() + self.jitter.backoff(BACKOFF_MAX);
         match problem {
-            Problem::Rejected(cause) => {
+            RenewalProblem::Rejected(cause) => {
                 self.current.refused();
                 self.log_once(
                     cause,
     "the sandbox token has expired or was revoked; issue a new one with `evermint sandbox token`",
                 );
             }
-            Problem::Transient(cause) => self.log_once(cause, "cannot renew the sandbox token"),
+            RenewalProblem::Transient(cause) => {
+                self.log_once(cause, "cannot renew the sandbox token")
+            }
         }
     }
 
@@ -265,21 +267,21 @@ struct Next {
     lifetime: Duration,
 }
 
-enum Problem {
+enum RenewalProblem {
     /// The token has expired or was revoked.
     Rejected(String),
     Transient(String),
 }
 
-async fn renewed(channel: Channel, held: &Secret) -> Result<Next, Problem> {
+async fn renewed(channel: Channel, held: &Secret) -> Result<Next, RenewalProblem> {
     let request = authenticated(Some(held), v1::RenewSandboxTokenRequest {}).await;
-    let request = request.map_err(|failure| Problem::Transient(failure.kind.to_string()))?;
+    let request = request.map_err(|failure| RenewalProblem::Transient(failure.kind.to_string()))?;
     let mut client = SandboxTokensClient::new(channel);
     let answer = client.renew_sandbox_token(request).await.map_err(|s| {
         let cause = format!("{:?}: {}", s.code(), s.message());
         match s.code() {
-            Code::Unauthenticated => Problem::Rejected(cause),
-            _ => Problem::Transient(cause),
+            Code::Unauthenticated => RenewalProblem::Rejected(cause),
+            _ => RenewalProblem::Transient(cause),
         }
     })?;
     let answer = answer.into_inner();

@@ -24,7 +24,7 @@ use crate::timing::Timing;
 const CUTS_MAX: u32 = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum SchedulerStep {
     /// Request the bundle once.
     Call,
     /// Open a stream.
@@ -35,7 +35,7 @@ pub(crate) enum Step {
 
 #[derive(Debug)]
 pub(crate) struct Scheduler {
-    state: State,
+    state: SchedulerState,
     /// The last stream ended early without a status, and no call has followed yet.
     suspect: bool,
     /// Number of cut streams in a row.
@@ -45,7 +45,7 @@ pub(crate) struct Scheduler {
 }
 
 #[derive(Debug)]
-enum State {
+enum SchedulerState {
     Call,
     Watch,
     Poll { next: MonoMs, rewatch: MonoMs },
@@ -55,7 +55,7 @@ impl Scheduler {
     /// Begins with a call: it works behind every proxy, and measures the cluster clock best.
     pub(crate) fn new(timing: Timing, jitter: Jitter) -> Self {
         Self {
-            state: State::Call,
+            state: SchedulerState::Call,
             suspect: false,
             cuts: 0,
             timing,
@@ -63,18 +63,20 @@ impl Scheduler {
         }
     }
 
-    pub(crate) fn step(&self, now: MonoMs) -> Step {
+    pub(crate) fn step(&self, now: MonoMs) -> SchedulerStep {
         match self.state {
-            State::Call => Step::Call,
-            State::Watch => Step::Watch,
-            State::Poll { rewatch, .. } if rewatch <= now => Step::Watch,
-            State::Poll { next, .. } if next <= now => Step::Call,
-            State::Poll { next, rewatch } => Step::Pause(next.min(rewatch).since(now)),
+            SchedulerState::Call => SchedulerStep::Call,
+            SchedulerState::Watch => SchedulerStep::Watch,
+            SchedulerState::Poll { rewatch, .. } if rewatch <= now => SchedulerStep::Watch,
+            SchedulerState::Poll { next, .. } if next <= now => SchedulerStep::Call,
+            SchedulerState::Poll { next, rewatch } => {
+                SchedulerStep::Pause(next.min(rewatch).since(now))
+            }
         }
     }
 
     pub(crate) fn is_polling(&self) -> bool {
-        matches!(self.state, State::Poll { .. })
+        matches!(self.state, SchedulerState::Poll { .. })
     }
 
     pub(crate) fn answered(&mut self, now: MonoMs) {
@@ -83,44 +85,46 @@ impl Scheduler {
             self.cuts = self.cuts.saturating_add(1);
         }
         if self.cuts < CUTS_MAX {
-            self.state = State::Watch;
+            self.state = SchedulerState::Watch;
             return;
         }
         let rewatch = match self.state {
-            State::Poll { rewatch, .. } => rewatch,
-            State::Call | State::Watch => now + self.jitter.interval(self.timing.rewatch),
+            SchedulerState::Poll { rewatch, .. } => rewatch,
+            SchedulerState::Call | SchedulerState::Watch => {
+                now + self.jitter.interval(self.timing.rewatch)
+            }
         };
         let next = now + self.jitter.interval(self.timing.poll);
-        self.state = State::Poll { next, rewatch };
+        self.state = SchedulerState::Poll { next, rewatch };
     }
 
     /// A call failed: the endpoint failed, not its streams.
     pub(crate) fn unanswered(&mut self) {
         if self.suspect {
             self.suspect = false;
-            self.state = State::Watch;
+            self.state = SchedulerState::Watch;
         }
     }
 
     /// A stream ended without a status of a gateway after `lived`. Returns whether a proxy may have
     /// cut it; the caller then calls the same endpoint.
     pub(crate) fn cut(&mut self, lived: Duration) -> bool {
-        if lived >= self.timing.stream_min_life {
+        if lived >= self.timing.stream_min_lifetime {
             self.cuts = 0;
-            self.state = State::Watch;
+            self.state = SchedulerState::Watch;
             false
         } else {
             self.suspect = true;
-            self.state = State::Call;
+            self.state = SchedulerState::Call;
             true
         }
     }
 
     /// A stream ended with a status of a gateway after `lived`.
     pub(crate) fn ended(&mut self, lived: Duration) {
-        if lived >= self.timing.stream_min_life {
+        if lived >= self.timing.stream_min_lifetime {
             self.cuts = 0;
-            self.state = State::Watch;
+            self.state = SchedulerState::Watch;
         }
     }
 
@@ -130,7 +134,7 @@ impl Scheduler {
         if !self.suspect {
             self.cuts = 0;
         }
-        self.state = State::Call;
+        self.state = SchedulerState::Call;
     }
 }
 
@@ -150,9 +154,9 @@ mod tests {
         let mut scheduler = scheduler();
         scheduler.answered(at);
         for _ in 0..3 {
-            assert_eq!(scheduler.step(at), Step::Watch);
+            assert_eq!(scheduler.step(at), SchedulerStep::Watch);
             assert!(scheduler.cut(SECOND));
-            assert_eq!(scheduler.step(at), Step::Call);
+            assert_eq!(scheduler.step(at), SchedulerStep::Call);
             scheduler.answered(at);
         }
         scheduler
@@ -161,11 +165,11 @@ mod tests {
     #[test]
     fn a_call_comes_first_then_a_stream() {
         let mut scheduler = scheduler();
-        assert_eq!(scheduler.step(MonoMs(0)), Step::Call);
+        assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Call);
         scheduler.unanswered();
-        assert_eq!(scheduler.step(MonoMs(0)), Step::Call);
+        assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Call);
         scheduler.answered(MonoMs(0));
-        assert_eq!(scheduler.step(MonoMs(0)), Step::Watch);
+        assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Watch);
     }
 
     #[test]
@@ -173,13 +177,16 @@ mod tests {
         let at = MonoMs(1_000);
         let mut scheduler = polling(at);
         assert!(scheduler.is_polling());
-        let Step::Pause(first) = scheduler.step(at) else {
+        let SchedulerStep::Pause(first) = scheduler.step(at) else {
             panic!("{:?}", scheduler.step(at));
         };
         assert!((SECOND * 22..SECOND * 38).contains(&first), "{first:?}");
-        assert_eq!(scheduler.step(at + first), Step::Call);
+        assert_eq!(scheduler.step(at + first), SchedulerStep::Call);
         scheduler.answered(at + first);
-        assert!(matches!(scheduler.step(at + first), Step::Pause(_)));
+        assert!(matches!(
+            scheduler.step(at + first),
+            SchedulerStep::Pause(_)
+        ));
     }
 
     #[test]
@@ -187,15 +194,15 @@ mod tests {
         let at = MonoMs(0);
         let mut scheduler = polling(at);
         let later = at + MINUTE * 7;
-        assert_eq!(scheduler.step(later), Step::Watch);
+        assert_eq!(scheduler.step(later), SchedulerStep::Watch);
         scheduler.cut(SECOND);
-        assert_eq!(scheduler.step(later), Step::Call);
+        assert_eq!(scheduler.step(later), SchedulerStep::Call);
         scheduler.answered(later);
-        assert!(matches!(scheduler.step(later), Step::Pause(_)));
+        assert!(matches!(scheduler.step(later), SchedulerStep::Pause(_)));
     }
 
     #[test]
-    fn a_stream_that_lives_clears_the_record() {
+    fn a_stable_stream_clears_the_record() {
         let at = MonoMs(0);
         for cut in [true, false] {
             let mut scheduler = polling(at);
@@ -205,26 +212,26 @@ mod tests {
             } else {
                 scheduler.ended(MINUTE);
             }
-            assert_eq!(scheduler.step(later), Step::Watch);
+            assert_eq!(scheduler.step(later), SchedulerStep::Watch);
             scheduler.cut(SECOND);
             scheduler.answered(later);
             assert_eq!(
                 scheduler.step(later),
-                Step::Watch,
+                SchedulerStep::Watch,
                 "one cut is not enough again"
             );
         }
     }
 
     #[test]
-    fn an_endpoint_that_dies_is_no_proxy() {
+    fn an_endpoint_that_crashes_is_no_proxy() {
         let mut scheduler = scheduler();
         scheduler.answered(MonoMs(0));
         for _ in 0..10 {
             scheduler.cut(SECOND);
-            assert_eq!(scheduler.step(MonoMs(0)), Step::Call);
+            assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Call);
             scheduler.unanswered();
-            assert_eq!(scheduler.step(MonoMs(0)), Step::Watch);
+            assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Watch);
         }
     }
 
@@ -234,7 +241,7 @@ mod tests {
         scheduler.answered(MonoMs(0));
         for _ in 0..10 {
             scheduler.ended(Duration::ZERO);
-            assert_eq!(scheduler.step(MonoMs(0)), Step::Watch);
+            assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Watch);
         }
     }
 
@@ -242,9 +249,9 @@ mod tests {
     fn when_calls_fail_too_streams_are_tried_again() {
         let mut scheduler = polling(MonoMs(0));
         scheduler.unreachable();
-        assert_eq!(scheduler.step(MonoMs(0)), Step::Call);
+        assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Call);
         scheduler.answered(MonoMs(0));
-        assert_eq!(scheduler.step(MonoMs(0)), Step::Watch);
+        assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Watch);
     }
 
     #[test]
@@ -252,11 +259,11 @@ mod tests {
         let mut scheduler = scheduler();
         scheduler.answered(MonoMs(0));
         for _ in 0..3 {
-            assert_eq!(scheduler.step(MonoMs(0)), Step::Watch);
+            assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Watch);
             scheduler.cut(Duration::ZERO);
             // It is skipped for a moment, so there is no endpoint to ask.
             scheduler.unreachable();
-            assert_eq!(scheduler.step(MonoMs(0)), Step::Call);
+            assert_eq!(scheduler.step(MonoMs(0)), SchedulerStep::Call);
             scheduler.answered(MonoMs(0));
         }
         assert!(scheduler.is_polling());

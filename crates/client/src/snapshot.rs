@@ -14,7 +14,7 @@ use evermint_core::time::UnixMs;
 use evermint_proto::v1::{PlainVariable, Problem};
 
 use crate::cache::CachedBundle;
-use crate::content::{Content, CredentialContent, RouteContent, Slot, Unavailable};
+use crate::content::{BundleContent, CredentialContent, RouteContent, TokenSlot, Unavailable};
 use crate::placeholder::{Placeholders, ResolveError, Resolver, fits};
 
 /// One immutable bundle. Each access to a value checks whether it may be used at that time.
@@ -166,7 +166,7 @@ impl Snapshot {
         Some(self.now(held).since(held.fresh_as_of))
     }
 
-    fn content(&self) -> Option<&Content> {
+    fn content(&self) -> Option<&BundleContent> {
         self.held.as_ref().map(|h| &*h.content)
     }
 
@@ -347,7 +347,7 @@ impl fmt::Debug for Credential<'_> {
 #[derive(Clone, Copy)]
 pub struct Token<'a> {
     key: &'a str,
-    slot: &'a Slot,
+    slot: &'a TokenSlot,
     snapshot: &'a Snapshot,
 }
 
@@ -430,13 +430,13 @@ mod tests {
     use evermint_proto::v1;
 
     use super::*;
-    use crate::cache::{Arrival, BundleUpdate, Cache};
+    use crate::cache::{Arrival, NewestBundle, ReceivedUpdate};
 
     /// Boot time, set by hand; the other clocks are wrong.
     #[derive(Default)]
-    struct Hand(AtomicU64);
+    struct ManualClock(AtomicU64);
 
-    impl Clock for Hand {
+    impl Clock for ManualClock {
         fn read(&self) -> Clocks {
             Clocks {
                 mono: MonoMs(0),
@@ -462,7 +462,7 @@ mod tests {
     }
 
     /// A bundle that was given at boot time 0, when the cluster clock stood at `START`.
-    fn snapshot(max_staleness: Duration) -> (Arc<Hand>, Snapshot) {
+    fn snapshot(max_staleness: Duration) -> (Arc<ManualClock>, Snapshot) {
         let credential = |key: &str, token, unavailable| v1::BundleCredential {
             provider: "p".to_owned(),
             key: key.to_owned(),
@@ -503,8 +503,8 @@ mod tests {
             }],
             ..v1::Bundle::default()
         };
-        let mut cache = Cache::default();
-        let given = BundleUpdate {
+        let mut cache = NewestBundle::default();
+        let given = ReceivedUpdate {
             content: Some(bundle.into()),
             generation: Position(7),
             server_time: UnixMs(START),
@@ -515,10 +515,10 @@ mod tests {
             received: MonoMs(0),
         };
         cache.update(given, heard).unwrap();
-        let hand = Arc::new(Hand::default());
-        let clock: Arc<dyn Clock> = Arc::clone(&hand) as _;
+        let manual = Arc::new(ManualClock::default());
+        let clock: Arc<dyn Clock> = Arc::clone(&manual) as _;
         (
-            hand,
+            manual,
             Snapshot::new(cache.held().cloned(), Arc::default(), clock, max_staleness),
         )
     }
@@ -578,7 +578,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_cluster_does_not_serve_says_why() {
+    fn a_value_that_the_cluster_does_not_serve_says_why() {
         let (_, snapshot) = snapshot(Duration::MAX);
         let gone = snapshot.credential("GONE").unwrap().token();
         assert_eq!(shown(gone.value()), None);
@@ -600,7 +600,7 @@ mod tests {
         let snapshot = Snapshot::new(
             None,
             Arc::default(),
-            Arc::new(Hand::default()),
+            Arc::new(ManualClock::default()),
             Duration::MAX,
         );
         assert!(!snapshot.is_ready());

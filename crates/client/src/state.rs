@@ -34,7 +34,7 @@ impl ClientState {
 
 /// Notifications for waiting readers.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Progress {
+pub(crate) struct ReaderNotifications {
     /// Number of content changes.
     pub(crate) version: u64,
     /// Number of rounds in which no endpoint served and one refused.

@@ -22,7 +22,7 @@ pub struct Timing {
     pub backoff_cap: Duration,
     /// A stream that ends earlier than this without a status may have been cut by a proxy. After three
     /// such streams in a row, at endpoints that answer calls, the client polls.
-    pub stream_min_life: Duration,
+    pub stream_min_lifetime: Duration,
     /// Polling interval where streams are cut, ± 25 %.
     pub poll: Duration,
     /// Interval of new attempts to stream where streams are cut, ± 25 %.
@@ -43,7 +43,7 @@ impl Default for Timing {
             keepalive_timeout: Duration::from_secs(5),
             backoff_base: Duration::from_millis(200),
             backoff_cap: Duration::from_secs(10),
-            stream_min_life: Duration::from_secs(10),
+            stream_min_lifetime: Duration::from_secs(10),
             poll: Duration::from_secs(30),
             rewatch: Duration::from_secs(300),
             resolve: Duration::from_secs(30),
@@ -63,7 +63,7 @@ impl Timing {
             ("keepalive_timeout", self.keepalive_timeout),
             ("backoff_base", self.backoff_base),
             ("backoff_cap", self.backoff_cap),
-            ("stream_min_life", self.stream_min_life),
+            ("stream_min_lifetime", self.stream_min_lifetime),
             ("poll", self.poll),
             ("rewatch", self.rewatch),
             ("resolve", self.resolve),

@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_checked_at_the_rim() {
+    fn urls_are_checked_when_parsed() {
         for (text, plaintext, good) in [
             ("https://evermint.example:7600", false, true),
             ("https://evermint.example", false, true),

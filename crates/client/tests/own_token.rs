@@ -69,7 +69,7 @@ async fn a_client_goes_on_from_the_file_that_another_one_kept() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_others_put_into_the_file_counts_once_the_token_is_refused() {
+async fn a_replaced_token_file_is_read_once_the_token_is_refused() {
     let (clock, dir) = (Hand::new(), TempDir::new().unwrap());
     let replica = Replica::start(&clock, bundle(7, "one"));
     let path = dir.path().join("token");

@@ -717,7 +717,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_was_installed_before_a_name_resolves_to_its_newest_owner_alone(
+    fn a_name_always_resolves_to_its_newest_owner_alone(
         steps in prop::collection::vec((0..4_u8, 0..3_u64, any::<bool>()), 1..24),
     ) {
         let mut all = Placeholders::default();

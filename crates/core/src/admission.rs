@@ -98,12 +98,12 @@ pub struct JoinToken {
     pub expires_at: UnixMs,
     /// The replica that used the token. It may repeat the request until the expiry, because the
     /// response may have been lost.
-    pub used: Option<Admission>,
+    pub used: Option<JoinedReplica>,
 }
 
 /// A replica that was admitted with a join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Admission {
+pub struct JoinedReplica {
     /// The replica's data directory.
     pub installation: InstallationId,
     /// SHA-256 of the replica's public key.

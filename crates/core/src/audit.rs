@@ -39,17 +39,17 @@ pub struct Origin {
 
 /// A SHA-256 digest.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Digest(pub [u8; 32]);
+pub struct AuditDigest(pub [u8; 32]);
 
-impl fmt::Display for Digest {
+impl fmt::Display for AuditDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for Digest {
+impl fmt::Debug for AuditDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Digest({self})")
+        write!(f, "AuditDigest({self})")
     }
 }
 
@@ -59,7 +59,7 @@ pub struct Link {
     /// The number of the record.
     pub number: u64,
     /// The digest of the record.
-    pub digest: Digest,
+    pub digest: AuditDigest,
 }
 
 /// The two parts of the audit trail. Each is a chain, and has its own maximum number of records: what the
@@ -87,7 +87,7 @@ pub struct AuditRecord {
     /// The recorded event.
     pub event: AuditEvent,
     /// The digest of the previous record of the same part.
-    pub previous: Digest,
+    pub previous: AuditDigest,
     /// The part of the trail.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub trail: Trail,
@@ -284,7 +284,10 @@ fn word(reason: Reason) -> &'static str {
 /// The digest of a record: SHA-256 of `evermint/audit/1`, the previous record's digest (32 bytes), and all
 /// fields sorted by name. Each field consists of name and value, both preceded by their length in bytes
 /// (8 bytes, big-endian).
-pub fn digest<N: AsRef<str>, V: AsRef<str>>(previous: &Digest, fields: &BTreeMap<N, V>) -> Digest {
+pub fn digest<N: AsRef<str>, V: AsRef<str>>(
+    previous: &AuditDigest,
+    fields: &BTreeMap<N, V>,
+) -> AuditDigest {
     let mut context = Context::new(&SHA256);
     context.update(PREFIX);
     context.update(&previous.0);
@@ -296,7 +299,7 @@ pub fn digest<N: AsRef<str>, V: AsRef<str>>(previous: &Digest, fields: &BTreeMap
     }
     let mut out = [0; 32];
     out.copy_from_slice(context.finish().as_ref());
-    Digest(out)
+    AuditDigest(out)
 }
 
 #[cfg(test)]
@@ -317,7 +320,7 @@ mod tests {
                 command: "create-provider".to_owned(),
                 object: "default/p".to_owned(),
             },
-            previous: Digest([1; 32]),
+            previous: AuditDigest([1; 32]),
             trail: Trail::Security,
         }
     }
@@ -338,7 +341,7 @@ mod tests {
             change(&|r| r.by.as_mut().unwrap().who = "x".to_owned()),
             change(&|r| r.by.as_mut().unwrap().from = "x".to_owned()),
             change(&|r| r.by.as_mut().unwrap().replica = ReplicaId(3)),
-            change(&|r| r.previous = Digest([2; 32])),
+            change(&|r| r.previous = AuditDigest([2; 32])),
             change(&|r| r.trail = Trail::Routine),
             change(&|r| {
                 r.event = AuditEvent::Change {

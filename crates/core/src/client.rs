@@ -7,9 +7,9 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::sha256;
-use crate::audit::Digest;
+use crate::audit::AuditDigest;
 use crate::id::{ClientId, CredentialId, CredentialKey, Name, ProviderId, Workspace};
-use crate::network::Network;
+use crate::network::IpNetwork;
 use crate::time::UnixMs;
 
 /// Limits of clients in bytes and entries.
@@ -51,11 +51,11 @@ pub struct Client {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientConfig {
     /// The credentials that it may read.
-    pub credentials: Vec<Binding>,
+    pub credentials: Vec<ClientBinding>,
     /// How it proves its identity.
-    pub login: Login,
+    pub login: ClientAuthMethod,
     /// The networks from which it may log in; empty for all.
-    pub networks: Vec<Network>,
+    pub networks: Vec<IpNetwork>,
     /// A token with a shorter remaining lifetime is replaced before the client gets it.
     pub min_lifetime_ms: Option<u64>,
     /// When it expires, if it does.
@@ -64,7 +64,7 @@ pub struct ClientConfig {
 
 /// Credentials that a client may read.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Binding {
+pub struct ClientBinding {
     /// The provider that contains the credentials.
     pub provider: ProviderId,
     /// The key of one credential; `None` for all credentials of the provider.
@@ -73,7 +73,7 @@ pub struct Binding {
 
 /// How a client proves its identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Login {
+pub enum ClientAuthMethod {
     /// By a generated secret. The newest one is last.
     Secrets(Vec<ClientSecret>),
     /// By a token that it signs with its own key
@@ -88,7 +88,7 @@ pub enum Login {
     /// ([RFC 8705 §2.1](https://www.rfc-editor.org/rfc/rfc8705#section-2.1)).
     Certificate(String),
     /// By the identity token of its platform.
-    Identity(Identity),
+    Identity(IdentityRule),
 }
 
 /// The stored form of a generated secret.
@@ -96,14 +96,14 @@ pub enum Login {
 pub struct ClientSecret {
     /// SHA-256 of the secret. Secrets are generated with 256 random bits, so they cannot be guessed
     /// from their digest, and a slow hash would protect nothing.
-    pub digest: Digest,
+    pub digest: AuditDigest,
     /// When it expires: set once it is replaced.
     pub expires_at: Option<UnixMs>,
 }
 
 /// The identity tokens that a client may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Identity {
+pub struct IdentityRule {
     /// The issuer, exactly as in the `iss` claim.
     pub issuer: String,
     /// The audience that the tokens must have.
@@ -112,7 +112,7 @@ pub struct Identity {
     pub claims: BTreeMap<String, String>,
 }
 
-/// Whether the value of a claim matches a pattern of [`Identity::claims`].
+/// Whether the value of a claim matches a pattern of [`IdentityRule::claims`].
 pub fn matches(pattern: &str, value: &str) -> bool {
     match pattern.strip_suffix('*') {
         Some(prefix) => value.starts_with(prefix),
@@ -124,7 +124,7 @@ impl ClientSecret {
     /// The digest of a secret that does not expire yet.
     pub fn new(secret: &[u8]) -> Self {
         Self {
-            digest: Digest(sha256(secret)),
+            digest: AuditDigest(sha256(secret)),
             expires_at: None,
         }
     }
@@ -138,7 +138,7 @@ impl ClientSecret {
 impl Client {
     /// Whether `secret` is valid for the client at `now`. Compares in constant time.
     pub fn has_secret(&self, secret: &[u8], now: UnixMs) -> bool {
-        let Login::Secrets(secrets) = &self.config.login else {
+        let ClientAuthMethod::Secrets(secrets) = &self.config.login else {
             return false;
         };
         let digest = sha256(secret);
@@ -160,7 +160,7 @@ impl Client {
 
     /// Whether the client may read a credential.
     pub fn may_read(&self, credential: &CredentialId) -> bool {
-        let is_for = |binding: &Binding| {
+        let is_for = |binding: &ClientBinding| {
             binding.provider == credential.provider
                 && binding.key.as_ref().is_none_or(|k| *k == credential.key)
         };
@@ -172,13 +172,13 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn client(login: Login, networks: &[&str]) -> Client {
+    fn client(login: ClientAuthMethod, networks: &[&str]) -> Client {
         Client {
             id: ClientId(1),
             workspace: Workspace::default_workspace(),
             name: Name::new("ci").unwrap(),
             config: ClientConfig {
-                credentials: vec![Binding {
+                credentials: vec![ClientBinding {
                     provider: ProviderId(1),
                     key: None,
                 }],
@@ -197,7 +197,10 @@ mod tests {
             expires_at: Some(UnixMs(10)),
             ..ClientSecret::new(b"old")
         };
-        let client = client(Login::Secrets(vec![old, ClientSecret::new(b"new")]), &[]);
+        let client = client(
+            ClientAuthMethod::Secrets(vec![old, ClientSecret::new(b"new")]),
+            &[],
+        );
         for (secret, now, valid) in [
             ("old", 9, true),
             ("old", 10, false),
@@ -212,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_client_logs_in_from_its_networks_only() {
-        let secret = || Login::Secrets(vec![ClientSecret::new(b"s")]);
+        let secret = || ClientAuthMethod::Secrets(vec![ClientSecret::new(b"s")]);
         let bound = client(secret(), &["10.1.0.0/16", "fd00::/8"]);
         for (address, allowed) in [
             (Some("10.1.2.3"), true),

@@ -467,12 +467,12 @@ impl Credential {
         };
         let floor = Duration::from_millis(refresh.config.not_before_ms.unwrap_or(0));
         // A value with a short lifetime must reach half of it first; a rejected value has no use.
-        let worn = match (early, value.expires_at) {
+        let min_age = match (early, value.expires_at) {
             (Early::ShortLived, Some(end)) => end.since(value.issued_at) / 2,
             (Early::ShortLived, None) => return Err(NotEarly::Superseded),
             (Early::Rejected, _) => Duration::ZERO,
         };
-        let from = refresh.early_from.max(value.issued_at + floor.max(worn));
+        let from = refresh.early_from.max(value.issued_at + floor.max(min_age));
         match from <= now {
             true => Ok(()),
             false => Err(NotEarly::NotBefore(from)),

@@ -16,9 +16,9 @@ use crate::state::State;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAdmitted {
     /// The leader proposes such commands from its own observation.
-    #[error("{0} is for the leader alone to propose")]
+    #[error("{0} can only be proposed by the leader")]
     LeaderOnly(&'static str),
-    /// The command speaks for another replica than the one that sent it.
+    /// The command names a replica other than its sender.
     #[error("replica {sender} proposes {command} for replica {named}")]
     ForAnotherReplica {
         /// The command's name.
@@ -31,7 +31,7 @@ pub enum NotAdmitted {
 }
 
 /// Which replicas may forward a command to the leader.
-enum Source<'a> {
+enum AllowedSender<'a> {
     /// None: the leader proposes it itself.
     Leader,
     /// The replica that the command names.
@@ -44,7 +44,7 @@ enum Source<'a> {
     Member,
 }
 
-fn source(command: &Command) -> Source<'_> {
+fn source(command: &Command) -> AllowedSender<'_> {
     match command {
         Command::Bootstrap(_)
         | Command::AssignShards(_)
@@ -53,10 +53,10 @@ fn source(command: &Command) -> Source<'_> {
         | Command::Reseal(_)
         | Command::RaiseFeatureLevel(_)
         | Command::CorrectClock(_)
-        | Command::AdvanceAuthority(_) => Source::Leader,
+        | Command::AdvanceAuthority(_) => AllowedSender::Leader,
 
         Command::GrantTicket(GrantTicket { owner, .. })
-        | Command::ClaimRevocation(ClaimRevocation { owner, .. }) => Source::Replica(*owner),
+        | Command::ClaimRevocation(ClaimRevocation { owner, .. }) => AllowedSender::Replica(*owner),
         Command::CommitMint(CommitMint {
             credential, ticket, ..
         })
@@ -64,7 +64,7 @@ fn source(command: &Command) -> Source<'_> {
             credential, ticket, ..
         })
         | Command::AbandonTicket(AbandonTicket { credential, ticket }) => {
-            Source::TicketHolder(credential, *ticket)
+            AllowedSender::TicketHolder(credential, *ticket)
         }
 
         Command::RegisterReplica(_)
@@ -73,10 +73,10 @@ fn source(command: &Command) -> Source<'_> {
         | Command::AddSigningKey(_)
         | Command::MintEarly(_)
         | Command::SettleRevocation(_)
-        | Command::RecordRefusals(_) => Source::Member,
+        | Command::RecordRefusals(_) => AllowedSender::Member,
 
         #[cfg(feature = "next-version")]
-        Command::SetNext(_) => Source::ForCaller,
+        Command::SetNext(_) => AllowedSender::ForCaller,
 
         Command::ChangeSettings(_)
         | Command::RemoveReplica(_)
@@ -109,14 +109,14 @@ fn source(command: &Command) -> Source<'_> {
         | Command::RecordTokenRead(_)
         | Command::AddDataKey(_)
         | Command::ReplaceAuthority(_)
-        | Command::RecordRenewal(_) => Source::ForCaller,
+        | Command::RecordRenewal(_) => AllowedSender::ForCaller,
     }
 }
 
 impl Command {
     /// Whether only the Raft leader may propose it, from its own observation: never forwarded.
     pub fn is_leaders_own(&self) -> bool {
-        matches!(source(self), Source::Leader)
+        matches!(source(self), AllowedSender::Leader)
     }
 }
 
@@ -132,10 +132,10 @@ pub fn admit(
 ) -> Result<Proposal, NotAdmitted> {
     let command = proposal.command.name();
     let named = match source(&proposal.command) {
-        Source::Leader => return Err(NotAdmitted::LeaderOnly(command)),
-        Source::Replica(replica) => Some(replica),
-        Source::TicketHolder(credential, ticket) => holder(state, credential, ticket),
-        Source::ForCaller => {
+        AllowedSender::Leader => return Err(NotAdmitted::LeaderOnly(command)),
+        AllowedSender::Replica(replica) => Some(replica),
+        AllowedSender::TicketHolder(credential, ticket) => holder(state, credential, ticket),
+        AllowedSender::ForCaller => {
             proposal.by.get_or_insert_with(|| Origin {
                 who: format!("replica:{sender}"),
                 from: String::new(),
@@ -143,7 +143,7 @@ pub fn admit(
             });
             None
         }
-        Source::Member => None,
+        AllowedSender::Member => None,
     };
     let recorded = match &proposal.command {
         Command::RecordRefusals(RecordRefusals { calls }) => &calls[..],

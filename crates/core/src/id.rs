@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_checked_at_the_rim() {
+    fn names_are_checked_when_parsed() {
         for (text, good) in [
             ("vertex", true),
             ("a.b-c_9", true),

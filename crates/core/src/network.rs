@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 /// An IP network in CIDR form, such as `10.0.0.0/8` or `fd00:1::/32`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Network {
+pub struct IpNetwork {
     base: IpAddr,
     prefix: u8,
 }
@@ -21,7 +21,7 @@ pub struct Network {
 )]
 pub struct NotANetwork(String);
 
-impl Network {
+impl IpNetwork {
     /// Whether `ip` is in it.
     pub fn contains(&self, ip: IpAddr) -> bool {
         match (self.base, ip) {
@@ -48,7 +48,7 @@ fn masked(ip: IpAddr, prefix: u8) -> IpAddr {
     }
 }
 
-impl FromStr for Network {
+impl FromStr for IpNetwork {
     type Err = NotANetwork;
     fn from_str(text: &str) -> Result<Self, NotANetwork> {
         let parsed = text.split_once('/').and_then(|(base, prefix)| {
@@ -61,20 +61,20 @@ impl FromStr for Network {
     }
 }
 
-impl TryFrom<String> for Network {
+impl TryFrom<String> for IpNetwork {
     type Error = NotANetwork;
     fn try_from(text: String) -> Result<Self, NotANetwork> {
         text.parse()
     }
 }
 
-impl From<Network> for String {
-    fn from(network: Network) -> Self {
+impl From<IpNetwork> for String {
+    fn from(network: IpNetwork) -> Self {
         network.to_string()
     }
 }
 
-impl fmt::Display for Network {
+impl fmt::Display for IpNetwork {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.base, self.prefix)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::client::Identity;
+use crate::client::IdentityRule;
 use crate::id::{CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace};
 use crate::renewal::ChainEnd;
 use crate::time::UnixMs;
@@ -95,5 +95,5 @@ pub struct Sandbox {
     pub renewals: Vec<ChainEnd>,
     /// The identity tokens of its platform with which it can log in, without a token of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityRule>,
 }

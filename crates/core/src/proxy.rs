@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::network::Network;
+use crate::network::IpNetwork;
 use crate::secret::Secret;
 
 /// Selects the proxies of the environment: `HTTPS_PROXY`, and `NO_PROXY` for exceptions.
@@ -21,11 +21,11 @@ const DIRECT: &str = "direct";
 pub struct ProxyRule {
     text: String,
     /// `None` for the environment.
-    route: Option<Route>,
+    route: Option<ProxyRoute>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Route {
+struct ProxyRoute {
     hosts: Hosts,
     /// `None` for a direct connection.
     proxy: Option<Proxy>,
@@ -37,7 +37,7 @@ enum Hosts {
     /// A domain in lower case, with its subdomains.
     Domain(String),
     Address(IpAddr),
-    Network(Network),
+    Network(IpNetwork),
 }
 
 /// An HTTP proxy. `Debug` does not show its credentials.
@@ -83,7 +83,7 @@ pub enum ProxyError {
 
 /// The rules in their order. The first one that fits the host is used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Proxies(Vec<Route>);
+pub struct Proxies(Vec<ProxyRoute>);
 
 impl Proxies {
     /// Combines the rules with the credentials and the environment. `credentials` are for all proxies of the rules;
@@ -119,7 +119,7 @@ impl Proxies {
         if host == "localhost" || address.is_some_and(|ip| ip.to_canonical().is_loopback()) {
             return None;
         }
-        let fits = |route: &&Route| match &route.hosts {
+        let fits = |route: &&ProxyRoute| match &route.hosts {
             Hosts::All => true,
             Hosts::Domain(domain) => host
                 .strip_suffix(domain.as_str())
@@ -143,7 +143,7 @@ impl Proxies {
 }
 
 /// The rules of the environment: exceptions first.
-fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<Route>, ProxyError> {
+fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRoute>, ProxyError> {
     let first = |names: [&str; 2]| {
         let mut values = names.into_iter().filter_map(variable);
         values.find(|value| !value.trim().is_empty())
@@ -159,13 +159,13 @@ fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<Route>,
         .map(str::trim)
         .filter(|e| !e.is_empty());
     let direct = exceptions.filter_map(|text| {
-        Some(Route {
+        Some(ProxyRoute {
             hosts: hosts(text)?,
             proxy: None,
         })
     });
-    let mut routes: Vec<Route> = direct.collect();
-    routes.push(Route {
+    let mut routes: Vec<ProxyRoute> = direct.collect();
+    routes.push(ProxyRoute {
         hosts: Hosts::All,
         proxy: Some(proxy),
     });
@@ -242,14 +242,14 @@ impl FromStr for ProxyRule {
         };
         let route = match target {
             ENVIRONMENT if hosts == Hosts::All => None,
-            DIRECT => Some(Route { hosts, proxy: None }),
+            DIRECT => Some(ProxyRoute { hosts, proxy: None }),
             url => {
                 let proxy = proxy(url).filter(|_| url.contains("://"));
                 let proxy = proxy.ok_or(ProxyError::Malformed)?;
                 if proxy.credentials.is_some() {
                     return Err(ProxyError::Credentials);
                 }
-                Some(Route {
+                Some(ProxyRoute {
                     hosts,
                     proxy: Some(proxy),
                 })

@@ -101,14 +101,14 @@ pub struct Work {
     /// The number of attempts.
     pub tries: u32,
     /// The current attempt.
-    pub claim: Option<Claim>,
+    pub claim: Option<RevocationAttempt>,
     /// The error of the last attempt; empty without one.
     pub cause: String,
 }
 
 /// The right to make one attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct RevocationAttempt {
     /// The replica that makes the attempt.
     pub owner: ReplicaId,
     /// The process of the replica.

@@ -130,7 +130,7 @@ fn secrets(w: &World) -> usize {
 }
 
 #[test]
-fn without_a_token_only_a_known_replica_is_heard() {
+fn without_a_token_only_a_known_replica_is_accepted() {
     let mut w = world();
     assert_eq!(w.propose(register(2)), got(2));
     w.done(add_authority(1));

@@ -4,7 +4,7 @@
 
 mod support;
 
-use evermint_core::client::{Binding, Client, ClientSecret, Login};
+use evermint_core::client::{Client, ClientAuthMethod, ClientBinding, ClientSecret};
 use evermint_core::command::{
     Command, CreateClient, DeleteClient, DeleteProvider, Done, Kind, Refusal, RotateClientSecret,
 };
@@ -47,7 +47,7 @@ fn a_rotated_secret_is_valid_for_the_given_time_and_two_are_kept() {
     // A leaked secret ends at once.
     w.done(rotate("first", 0));
     assert_eq!(valid(&w), ["first"]);
-    let Login::Secrets(secrets) = &client(&w).config.login else {
+    let ClientAuthMethod::Secrets(secrets) = &client(&w).config.login else {
         unreachable!()
     };
     assert_eq!(secrets.len(), 1);
@@ -61,7 +61,7 @@ fn a_client_is_bound_to_credentials_that_exist_in_its_workspace() {
         else {
             unreachable!()
         };
-        let binding = Binding {
+        let binding = ClientBinding {
             provider: ProviderId(provider),
             key: key.map(support::key),
         };

@@ -80,7 +80,7 @@ fn a_hostile_sandbox_costs_four_mints_in_a_lifetime() {
 }
 
 #[test]
-fn what_is_counted_survives_a_reconfiguration() {
+fn the_limit_survives_a_reconfiguration() {
     let mut w = minted();
     w.wait(MINUTE);
     w.done(early(1, Early::Rejected));
@@ -97,7 +97,7 @@ fn what_is_counted_survives_a_reconfiguration() {
 }
 
 #[test]
-fn who_may_not_is_told_why() {
+fn a_refused_early_mint_has_a_reason() {
     let now =
         |w: &World, generation, early| w.token().may_be_early(Generation(generation), early, w.now);
     let mut w = minted();

@@ -82,7 +82,7 @@ fn the_audit_trail_names_a_replica_that_names_no_caller() {
 }
 
 #[test]
-fn what_the_leader_observes_is_taken_from_nobody_else() {
+fn leader_only_commands_are_refused_from_other_replicas() {
     let w = World::new(ReplayPolicy::Strict);
     for command in [
         bootstrap(),

@@ -338,7 +338,7 @@ fn a_doubt_is_settled_late_by_its_own_replica() {
 }
 
 #[test]
-fn a_grant_that_dies_after_a_doubt_names_the_lost_mint() {
+fn a_grant_that_is_refused_after_a_doubt_names_the_lost_mint() {
     let mut w = strict();
     w.done(w.claim(1));
     w.done(w.expire(1));
@@ -501,7 +501,7 @@ fn a_deleted_refresh_leaves_its_ticket_to_end_by_itself() {
 }
 
 #[test]
-fn a_wish_to_rotate_that_comes_during_a_mint_stands_after_it() {
+fn a_request_to_rotate_that_comes_during_a_mint_stands_after_it() {
     let mut w = strict();
     w.done(w.claim(1));
     w.done(Command::RotateCredential(RotateCredential {

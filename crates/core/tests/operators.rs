@@ -313,7 +313,7 @@ fn a_bundle_grows_newer_with_every_change_that_a_sandbox_sees() {
 }
 
 #[test]
-fn what_destroys_secrets_is_remembered_so_that_the_log_follows() {
+fn deleting_secrets_marks_the_log_for_a_purge() {
     let mut w = world();
     w.done(create_provider(2, "q"));
     let rotate = Command::RotateCredential(RotateCredential {

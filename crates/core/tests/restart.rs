@@ -66,7 +66,7 @@ fn an_old_single_use_token_is_not_spent_before_an_operator_says_so() {
 }
 
 #[test]
-fn what_can_be_used_again_is_refreshed_at_once() {
+fn a_credential_with_reusable_material_is_refreshed_at_once() {
     for (strategy, replay) in [
         (Strategy::OAuth2RefreshToken, ReplayPolicy::Safe),
         (Strategy::OAuth2ClientCredentials, ReplayPolicy::Strict),

@@ -148,11 +148,11 @@ fn a_provider_goes_at_once_and_its_revocations_stay() {
 }
 
 #[test]
-fn one_replica_tries_at_a_time_and_whoever_dies_costs_a_try() {
+fn one_replica_tries_at_a_time_and_a_crash_costs_a_try() {
     let mut w = world(Strategy::OAuth2RefreshToken);
     w.done(revoke());
-    let stranger = claim(&w, SessionId(1), 0);
-    assert_eq!(w.propose(stranger), Err(Refusal::NotOwner));
+    let foreign = claim(&w, SessionId(1), 0);
+    assert_eq!(w.propose(foreign), Err(Refusal::NotOwner));
     for tries in 0..TRIES_MAX {
         let this = claim(&w, SESSION, tries);
         assert!(w.propose(this.clone()).is_ok());
@@ -202,7 +202,7 @@ fn failures_are_tried_again_and_refusals_are_not() {
 }
 
 #[test]
-fn what_nobody_tries_is_given_up_by_time() {
+fn a_revocation_without_attempts_times_out() {
     let mut w = world(Strategy::OAuth2RefreshToken);
     w.done(revoke());
     w.wait(millis(BOUND));
@@ -235,7 +235,7 @@ fn a_mint_under_way_is_waited_for_and_revoked_with_the_rest() {
 }
 
 #[test]
-fn what_comes_while_a_try_runs_is_revoked_by_the_next_one() {
+fn a_token_that_arrives_during_an_attempt_is_revoked_by_the_next_one() {
     let mut w = world(Strategy::OAuth2RefreshToken);
     let grant = w.claim(2);
     w.done(grant);
@@ -286,7 +286,11 @@ fn a_superseded_value_is_revoked_after_its_grace_and_the_grant_never() {
     let due = claim(&w, SESSION, 0);
     w.done(due);
     mint(&mut w, 3, "at-3");
-    assert_eq!(w.state.revocations.len(), 1, "one wish, one value");
+    assert_eq!(
+        w.state.revocations.len(),
+        1,
+        "one request revokes one value"
+    );
 
     let mut w = world(Strategy::OAuth2RefreshToken);
     let rotate = Command::RevokeValue(RevokeValue {

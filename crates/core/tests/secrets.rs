@@ -9,7 +9,7 @@ use evermint_core::mint::Minted;
 use evermint_core::secret::Secret;
 
 #[test]
-fn a_panic_with_secrets_in_hand_does_not_tell_them() {
+fn a_panic_does_not_print_secrets() {
     let secret = || Secret::from("hunter2");
     let minted = Minted {
         token: secret(),

@@ -95,9 +95,9 @@ impl Admin {
     }
 }
 
-type Replica = State<Shared>;
+type ObservedReplica = State<Shared>;
 
-async fn ready(State(replica): Replica) -> Response {
+async fn ready(State(replica): ObservedReplica) -> Response {
     answer(
         replica
             .get()
@@ -106,7 +106,7 @@ async fn ready(State(replica): Replica) -> Response {
     )
 }
 
-async fn healthy(State(replica): Replica) -> Response {
+async fn healthy(State(replica): ObservedReplica) -> Response {
     let replica = replica.get().ok_or("starting".to_owned());
     answer(replica.and_then(|replica| {
         replica.serves()?;
@@ -121,7 +121,7 @@ fn answer(result: Result<(), String>) -> Response {
     }
 }
 
-async fn metrics(State(replica): Replica) -> Response {
+async fn metrics(State(replica): ObservedReplica) -> Response {
     // Reads all credentials.
     let text = tokio::task::spawn_blocking(move || replica.get().map(Observed::metrics));
     match text.await {

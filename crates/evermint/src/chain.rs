@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::audit::{AuditRecord, Digest, digest};
+use evermint_core::audit::{AuditDigest, AuditRecord, digest};
 use evermint_proto::v1;
 use serde::{Deserialize, Serialize};
 
-/// An exported record.
+/// One line of an audit export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Line {
+pub struct ExportedRecord {
     /// All fields of the record as text.
     #[serde(flatten)]
     pub fields: BTreeMap<String, String>,
@@ -19,7 +19,7 @@ pub struct Line {
     pub digest: String,
 }
 
-impl From<&AuditRecord> for Line {
+impl From<&AuditRecord> for ExportedRecord {
     fn from(record: &AuditRecord) -> Self {
         let fields = record.fields().into_iter();
         Self {
@@ -32,7 +32,7 @@ impl From<&AuditRecord> for Line {
     }
 }
 
-impl From<v1::AuditRecord> for Line {
+impl From<v1::AuditRecord> for ExportedRecord {
     fn from(record: v1::AuditRecord) -> Self {
         Self {
             fields: record.fields.into_iter().collect(),
@@ -44,7 +44,7 @@ impl From<v1::AuditRecord> for Line {
 
 /// Consecutive records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct Chain {
+pub struct RecordChain {
     /// Number of records.
     pub records: u64,
     /// Number of the first record; 0 if there is none.
@@ -57,9 +57,9 @@ pub struct Chain {
     pub head: String,
 }
 
-impl Chain {
+impl RecordChain {
     /// Adds the next record.
-    pub fn add(&mut self, line: &Line) -> Result<(), String> {
+    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), String> {
         let number = line.fields.get("number").map(|n| n.parse::<u64>());
         let Some(Ok(number)) = number else {
             return Err("a record has no number".to_owned());
@@ -89,14 +89,14 @@ impl Chain {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Chains {
     /// Security events.
-    pub security: Chain,
+    pub security: RecordChain,
     /// Mints, revocations and renewed sandbox tokens.
-    pub routine: Chain,
+    pub routine: RecordChain,
 }
 
 impl Chains {
     /// Adds the next record to its chain.
-    pub fn add(&mut self, line: &Line) -> Result<(), String> {
+    pub fn add(&mut self, line: &ExportedRecord) -> Result<(), String> {
         match line.fields.get("trail").map(String::as_str) {
             None => self.security.add(line),
             Some("routine") => self.routine.add(line),
@@ -109,9 +109,9 @@ fn no_digest(number: u64) -> String {
     format!("record {number} has no digest")
 }
 
-fn parse(text: &str) -> Option<Digest> {
+fn parse(text: &str) -> Option<AuditDigest> {
     let bytes = hex::decode(text).ok()?;
-    Some(Digest(bytes.try_into().ok()?))
+    Some(AuditDigest(bytes.try_into().ok()?))
 }
 
 #[cfg(test)]
@@ -123,8 +123,8 @@ mod tests {
 
     use super::*;
 
-    fn trail(from: u64, count: u64) -> Vec<Line> {
-        let mut previous = Digest::default();
+    fn trail(from: u64, count: u64) -> Vec<ExportedRecord> {
+        let mut previous = AuditDigest::default();
         let mut lines = Vec::new();
         for number in 1..from + count {
             let record = AuditRecord {
@@ -143,18 +143,18 @@ mod tests {
                 previous,
                 trail: Trail::Security,
             };
-            lines.push(Line::from(&record));
+            lines.push(ExportedRecord::from(&record));
             previous = record.link().digest;
         }
         lines.split_off(usize::try_from(from - 1).unwrap())
     }
 
-    fn check(lines: &[Line]) -> Result<Chain, String> {
-        let mut chain = Chain::default();
+    fn check(lines: &[ExportedRecord]) -> Result<RecordChain, String> {
+        let mut chain = RecordChain::default();
         for line in lines {
             // The format of a line in a file.
             let text = serde_json::to_string(line).unwrap();
-            let read: Line = serde_json::from_str(&text).unwrap();
+            let read: ExportedRecord = serde_json::from_str(&text).unwrap();
             assert_eq!(read, *line);
             chain.add(&read)?;
         }
@@ -182,9 +182,9 @@ mod tests {
             .iter()
             .map(|l| serde_json::to_string(l).unwrap() + "\n");
         Corpus::new([text.collect::<String>()]).fuzz(|bytes| {
-            let mut chain = Chain::default();
+            let mut chain = RecordChain::default();
             for text in String::from_utf8_lossy(bytes).lines() {
-                let Ok(line) = serde_json::from_str::<Line>(text) else {
+                let Ok(line) = serde_json::from_str::<ExportedRecord>(text) else {
                     continue;
                 };
                 if chain.add(&line).is_ok() {
@@ -196,8 +196,8 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_done_to_a_trail_is_noticed() {
-        type Tamper = fn(&mut Vec<Line>);
+    fn every_change_of_a_trail_is_noticed() {
+        type Tamper = fn(&mut Vec<ExportedRecord>);
         let cases: [(&str, Tamper, &str); 6] = [
             (
                 "a field is changed",

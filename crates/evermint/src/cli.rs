@@ -37,63 +37,63 @@ pub struct Cli {
     #[command(flatten)]
     client: ClientArgs,
     #[command(subcommand)]
-    command: Command,
+    command: TopCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum TopCommand {
     /// Run one replica.
-    Serve(Box<serve::Args>),
+    Serve(Box<serve::ServeArgs>),
     /// Run a demonstration: three replicas, a test issuer, and an agent that calls a model.
-    Dev(dev::Args),
+    Dev(dev::DevArgs),
     /// Register providers, and configure how their credentials are refreshed.
     #[command(subcommand, after_help = provider::EXAMPLES)]
-    Provider(Box<provider::Command>),
+    Provider(Box<provider::ProviderCommand>),
     /// Choose the model and the credential for a sandbox's model calls.
     #[command(subcommand)]
-    Inference(inference::Command),
+    Inference(inference::InferenceCommand),
     /// Register sandboxes, attach providers, read their bundles.
     #[command(subcommand)]
-    Sandbox(sandbox::Command),
+    Sandbox(sandbox::SandboxCommand),
     /// Let programs read live tokens over HTTP and OAuth, without a sandbox.
     #[command(subcommand, after_help = client::EXAMPLES)]
-    Client(client::Command),
+    Client(client::ClientCommand),
     /// Run beside an AI agent: its calls get live tokens that it never sees.
     #[command(subcommand)]
-    Agent(Box<agent::Command>),
+    Agent(Box<agent::AgentCommand>),
     /// Provide live tokens to git, docker, aws, kubectl, gcloud and other programs.
     #[command(subcommand, after_help = credential::EXAMPLES)]
-    Credential(Box<credential::Command>),
+    Credential(Box<credential::CredentialCommand>),
     /// Print the configuration with which another system gets its tokens from Evermint.
-    Integrate(integrate::Args),
+    Integrate(integrate::IntegrateArgs),
     /// Show the cluster, change its members and settings, back it up.
     #[command(subcommand)]
-    Cluster(cluster::Command),
+    Cluster(cluster::ClusterCommand),
     /// Show the keys that encrypt secrets, and rotate them.
     #[command(subcommand)]
-    Keys(keys::Command),
+    Keys(keys::KeysCommand),
     /// Explain a credential: its owner, its mints, the event that it waits for, and the next steps.
-    Explain(explain::Args),
+    Explain(explain::ExplainArgs),
     /// Check configuration, disk, certificates, clocks, replicas and issuers, with a remedy for each problem.
     #[command(after_help = doctor::EXAMPLES)]
-    Doctor(Box<doctor::Args>),
+    Doctor(Box<doctor::DoctorArgs>),
     /// Write an archive for a support request, without secrets.
     #[command(after_help = support_bundle::EXAMPLES)]
-    SupportBundle(Box<support_bundle::Args>),
+    SupportBundle(Box<support_bundle::SupportBundleArgs>),
     /// Read the audit trail: every mint, every change, refused calls.
-    Audit(audit::Args),
+    Audit(audit::AuditArgs),
     /// Check whether a gateway is healthy; for probes.
-    Health(health::Args),
+    Health(health::HealthArgs),
     /// Create a key-encryption key for a cluster.
-    Keygen(keygen::Args),
+    Keygen(keygen::KeygenArgs),
     /// Write a completion script for a shell.
-    Completions(completions::Args),
+    Completions(completions::CompletionsArgs),
     /// Write manual pages.
-    Man(man::Args),
+    Man(man::ManArgs),
 }
 
 /// The context of client commands.
-pub struct Client {
+pub struct ClientContext {
     /// The replicas that the command may call.
     pub gateways: Gateways,
     /// The workspace of names.
@@ -102,7 +102,7 @@ pub struct Client {
     pub out: Out,
 }
 
-impl Client {
+impl ClientContext {
     /// The context of a client command.
     ///
     /// # Errors
@@ -202,29 +202,35 @@ fn run(cli: Cli) -> Result<ExitCode> {
 async fn dispatch(cli: Cli) -> Result<ExitCode> {
     let Cli { client, command } = cli;
     match command {
-        Command::Serve(args) => return Box::pin(serve::run(*args)).await,
-        Command::Dev(args) => return Box::pin(dev::run(args)).await,
-        Command::Provider(command) => return Box::pin(command.run(&Client::new(&client)?)).await,
-        Command::Inference(command) => command.run(&Client::new(&client)?).await?,
-        Command::Sandbox(command) => command.run(&Client::new(&client)?).await?,
-        Command::Client(command) => command.run(&Client::new(&client)?).await?,
-        Command::Agent(command) => return Box::pin(command.run(&client)).await,
-        Command::Credential(command) => return Box::pin(command.run(&client)).await,
-        Command::Integrate(args) => args.run(&client).await?,
-        Command::Cluster(command) if command.is_offline() => {
+        TopCommand::Serve(args) => return Box::pin(serve::run(*args)).await,
+        TopCommand::Dev(args) => return Box::pin(dev::run(args)).await,
+        TopCommand::Provider(command) => {
+            return Box::pin(command.run(&ClientContext::new(&client)?)).await;
+        }
+        TopCommand::Inference(command) => command.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Sandbox(command) => command.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Client(command) => command.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Agent(command) => return Box::pin(command.run(&client)).await,
+        TopCommand::Credential(command) => return Box::pin(command.run(&client)).await,
+        TopCommand::Integrate(args) => args.run(&client).await?,
+        TopCommand::Cluster(command) if command.is_offline() => {
             Box::pin(command.run_offline(Out::new(client.output))).await?;
         }
-        Command::Cluster(command) => command.run(&Client::new(&client)?).await?,
-        Command::Keys(command) => command.run(&Client::new(&client)?).await?,
-        Command::Explain(args) => args.run(&Client::new(&client)?).await?,
-        Command::Doctor(args) => return Box::pin(args.run(&Client::new(&client)?)).await,
-        Command::SupportBundle(args) => Box::pin(args.run(&Client::new(&client)?)).await?,
-        Command::Audit(args) if args.is_offline() => args.run_offline(Out::new(client.output))?,
-        Command::Audit(args) => args.run(&Client::new(&client)?).await?,
-        Command::Health(args) => args.run(&client).await?,
-        Command::Keygen(args) => args.run()?,
-        Command::Completions(args) => args.run()?,
-        Command::Man(args) => args.run()?,
+        TopCommand::Cluster(command) => command.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Keys(command) => command.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Explain(args) => args.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Doctor(args) => return Box::pin(args.run(&ClientContext::new(&client)?)).await,
+        TopCommand::SupportBundle(args) => {
+            Box::pin(args.run(&ClientContext::new(&client)?)).await?
+        }
+        TopCommand::Audit(args) if args.is_offline() => {
+            args.run_offline(Out::new(client.output))?
+        }
+        TopCommand::Audit(args) => args.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Health(args) => args.run(&client).await?,
+        TopCommand::Keygen(args) => args.run()?,
+        TopCommand::Completions(args) => args.run()?,
+        TopCommand::Man(args) => args.run()?,
     }
     Ok(ExitCode::SUCCESS)
 }

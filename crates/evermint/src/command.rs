@@ -36,7 +36,7 @@ use clap::Args;
 use evermint_proto::Method;
 use tokio::time::Instant;
 
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::view::{Deletion, Deletions};
@@ -72,7 +72,7 @@ pub struct ListArgs {
 
 impl ListArgs {
     /// The workspace of a request; empty for all.
-    fn workspace(&self, client: &Client) -> String {
+    fn workspace(&self, client: &ClientContext) -> String {
         match self.all_workspaces {
             true => String::new(),
             false => client.workspace.clone(),
@@ -89,7 +89,7 @@ pub struct DeleteArgs {
 
 /// Reads a whole list. `request` takes a page token; `page` returns the entries of an answer and the next token.
 async fn all_pages<M: Method, T>(
-    client: &Client,
+    client: &ClientContext,
     request: impl Fn(String) -> M,
     page: impl Fn(M::Response) -> (Vec<T>, String),
 ) -> Result<Vec<T>> {
@@ -143,7 +143,7 @@ fn only_key(provider: &str, keys: impl IntoIterator<Item = String>) -> Result<St
 
 /// Deletes objects one after the other. `result` returns whether an object existed, and the position of the write.
 async fn delete_all<M: Method>(
-    client: &Client,
+    client: &ClientContext,
     kind: &'static str,
     names: Vec<String>,
     request: impl Fn(String) -> M,

@@ -23,12 +23,12 @@ use crate::out::{self, note};
 use crate::page::{Page, Style, wall_ms};
 use crate::serve::Stop;
 use crate::settings::LOG_FILTER;
-use cluster::Cluster;
+use cluster::DemoCluster;
 use keys::{Keyboard, Press};
 use model_calls::ModelCalls;
 use results::{Generations, Results};
 use setup::Accounts;
-use view::{Events, Snapshot};
+use view::{DemoSnapshot, Events};
 
 /// How often the view is updated.
 const UPDATE: Duration = Duration::from_millis(100);
@@ -58,14 +58,14 @@ Examples:
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = HELP)]
-pub struct Args {
+pub struct DevArgs {
     /// Run for this time (at least 30s), kill the leader after a third of it, and check the results.
     #[arg(long = "for", env = "EVERMINT_DEV_FOR", value_name = "TIME")]
     duration: Option<Time>,
 }
 
 /// The end of a demonstration.
-enum Outcome {
+enum DemoOutcome {
     /// Everything worked as far as it was checked.
     Passed,
     /// The results show a problem.
@@ -75,7 +75,7 @@ enum Outcome {
 }
 
 /// Runs the demonstration until a key, a signal or the end of its time.
-pub async fn run(args: Args) -> Result<ExitCode> {
+pub async fn run(args: DevArgs) -> Result<ExitCode> {
     if args.duration.is_some_and(|time| time < FOR_MIN) {
         return Err(usage(format!("--for must be at least {FOR_MIN}")));
     }
@@ -102,26 +102,26 @@ pub async fn run(args: Args) -> Result<ExitCode> {
         }
         Err(error) => Err(error),
     };
-    if matches!(outcome, Ok(Outcome::Failed) | Err(_)) {
+    if matches!(outcome, Ok(DemoOutcome::Failed) | Err(_)) {
         note(&format!(
             "data and dev.log are kept in {}",
             home.keep().display()
         ));
     }
     Ok(match outcome? {
-        Outcome::Passed => ExitCode::SUCCESS,
-        Outcome::Failed | Outcome::Interrupted => ExitCode::FAILURE,
+        DemoOutcome::Passed => ExitCode::SUCCESS,
+        DemoOutcome::Failed | DemoOutcome::Interrupted => ExitCode::FAILURE,
     })
 }
 
 /// The running demonstration.
 struct Demo {
-    cluster: Cluster,
+    cluster: DemoCluster,
     accounts: Accounts,
     calls: ModelCalls,
     /// Commands for another terminal.
     commands: String,
-    snapshot: Snapshot,
+    snapshot: DemoSnapshot,
     events: Events,
     /// The generations when a leader was killed for the first time.
     at_kill: Option<Generations>,
@@ -131,7 +131,7 @@ struct Demo {
 impl Demo {
     async fn start(home: &Path) -> Result<Self> {
         let events = Events::new();
-        let cluster = Cluster::start(home).await?;
+        let cluster = DemoCluster::start(home).await?;
         let urls = cluster.urls();
         let accounts = Accounts::start(&urls).await?;
         let calls = ModelCalls::start(&urls, home.join("agent")).await?;
@@ -141,14 +141,14 @@ impl Demo {
             accounts,
             calls,
             commands: setup::commands(home, &urls, &console)?,
-            snapshot: Snapshot::default(),
+            snapshot: DemoSnapshot::default(),
             events,
             at_kill: None,
             kills: 0,
         })
     }
 
-    async fn run(&mut self, duration: Option<Time>, stop: &mut Stop) -> Result<Outcome> {
+    async fn run(&mut self, duration: Option<Time>, stop: &mut Stop) -> Result<DemoOutcome> {
         let begin = Instant::now();
         let end = duration.map(|time| begin + time.get());
         let mut kill_at = duration.map(|time| begin + time.get() / 3);
@@ -188,10 +188,10 @@ impl Demo {
             }
         }
         Ok(match duration {
-            None => Outcome::Passed,
+            None => DemoOutcome::Passed,
             Some(_) => {
                 note("stopped before the end of --for: the results were not checked");
-                Outcome::Interrupted
+                DemoOutcome::Interrupted
             }
         })
     }
@@ -208,7 +208,7 @@ impl Demo {
 
     /// Takes a new snapshot and records what has changed since the last one.
     fn update(&mut self) {
-        let now = Snapshot::take(&self.cluster, self.calls.counts());
+        let now = DemoSnapshot::take(&self.cluster, self.calls.counts());
         for change in now.changes_since(&self.snapshot) {
             self.events.add(&change);
         }
@@ -243,7 +243,7 @@ impl Demo {
     }
 
     /// Waits for the mints that have begun, then checks and shows the results.
-    async fn check(&mut self) -> Result<Outcome> {
+    async fn check(&mut self) -> Result<DemoOutcome> {
         self.cluster.restart_killed(Duration::ZERO).await?;
         let deadline = Instant::now() + SETTLE;
         let mut results = self.results();
@@ -255,8 +255,8 @@ impl Demo {
         results.render(&mut page);
         out::write(&format!("\n{}", page.text()))?;
         Ok(match results.problems().is_empty() {
-            true => Outcome::Passed,
-            false => Outcome::Failed,
+            true => DemoOutcome::Passed,
+            false => DemoOutcome::Failed,
         })
     }
 

@@ -32,7 +32,7 @@ pub struct GoogleArgs {
 
 impl GoogleArgs {
     /// Reads the credentials; `None` if no option is given.
-    pub fn find(&self) -> Result<Option<Grant>> {
+    pub fn find(&self) -> Result<Option<DiscoveredGrant>> {
         match &self.from_service_account {
             Some(path) => service_account(&Here, path).map(Some),
             None if self.from_gcloud_adc => gcloud_adc(&Here).map(Some),
@@ -42,7 +42,7 @@ impl GoogleArgs {
 }
 
 /// The machine on which credentials are searched.
-pub trait Machine {
+pub trait SearchedHost {
     /// An environment variable; empty ones count as not set.
     fn variable(&self, name: &str) -> Option<String>;
     /// The content of a file; `None` if there is none.
@@ -53,7 +53,7 @@ pub trait Machine {
 #[derive(Clone, Copy, Debug)]
 pub struct Here;
 
-impl Machine for Here {
+impl SearchedHost for Here {
     fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name).ok().filter(|v| !v.trim().is_empty())
     }
@@ -84,7 +84,7 @@ impl Machine for Here {
 
 /// A way to mint a credential with the found data.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Grant {
+pub struct DiscoveredGrant {
     /// The strategy that accepts the data.
     pub strategy: Strategy,
     /// Secret material.
@@ -95,33 +95,33 @@ pub struct Grant {
     pub origin: String,
 }
 
-impl std::fmt::Debug for Grant {
+impl std::fmt::Debug for DiscoveredGrant {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Grant({} from {})", self.strategy, self.origin)
+        write!(f, "DiscoveredGrant({} from {})", self.strategy, self.origin)
     }
 }
 
 /// The credentials that were found for a provider.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Found {
+pub struct Discovered {
     /// Values of static credentials by key.
     pub values: BTreeMap<String, String>,
     /// Plain settings by name.
     pub config: BTreeMap<String, String>,
     /// A refresh, and the key of the credential that it mints.
-    pub refresh: Option<(String, Grant)>,
+    pub refresh: Option<(String, DiscoveredGrant)>,
     /// The places where they were found, for messages.
     pub origins: Vec<String>,
 }
 
-impl std::fmt::Debug for Found {
+impl std::fmt::Debug for Discovered {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Found({:?})", self.origins)
+        write!(f, "Discovered({:?})", self.origins)
     }
 }
 
 /// Returns gcloud's application default credentials, from the place that Google's libraries use.
-fn gcloud_adc(machine: &dyn Machine) -> Result<Grant> {
+fn gcloud_adc(machine: &dyn SearchedHost) -> Result<DiscoveredGrant> {
     let file = DiscoveryFile {
         env_var: "GOOGLE_APPLICATION_CREDENTIALS".to_owned(),
         path: match machine.variable("CLOUDSDK_CONFIG") {
@@ -140,7 +140,7 @@ fn gcloud_adc(machine: &dyn Machine) -> Result<Grant> {
 }
 
 /// Returns the key file of a service account.
-fn service_account(machine: &dyn Machine, path: &Path) -> Result<Grant> {
+fn service_account(machine: &dyn SearchedHost, path: &Path) -> Result<DiscoveredGrant> {
     let text = machine
         .file(path)?
         .ok_or_else(|| usage(format!("there is no file {}", path.display())))?;
@@ -159,8 +159,8 @@ fn service_account(machine: &dyn Machine, path: &Path) -> Result<Grant> {
 }
 
 /// Returns every credential on the machine that `profile` describes.
-pub fn existing(machine: &dyn Machine, profile: &Profile) -> Result<Found> {
-    let mut found = Found::default();
+pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discovered> {
+    let mut found = Discovered::default();
     let mut looked = Vec::new();
     let credentials = profile.discovery.credentials.iter();
     for credential in credentials.filter_map(|name| profile.credential(name)) {
@@ -214,9 +214,9 @@ pub fn existing(machine: &dyn Machine, profile: &Profile) -> Result<Found> {
     Ok(found)
 }
 
-impl Found {
+impl Discovered {
     /// Uses a grant for the first credential that the profile mints in this way. Environment variables have priority.
-    fn take_grant(&mut self, profile: &Profile, grant: Grant) {
+    fn take_grant(&mut self, profile: &Profile, grant: DiscoveredGrant) {
         let minted = profile
             .credentials
             .iter()
@@ -251,7 +251,7 @@ impl Found {
 }
 
 /// Returns the file from the path in its variable, or from its usual path.
-fn look(machine: &dyn Machine, file: &DiscoveryFile) -> Result<Option<(PathBuf, String)>> {
+fn look(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Result<Option<(PathBuf, String)>> {
     let named = Some(&file.env_var).filter(|name| !name.is_empty());
     if let Some(path) = named.and_then(|name| machine.variable(name)) {
         let path = PathBuf::from(path);
@@ -274,7 +274,7 @@ fn look(machine: &dyn Machine, file: &DiscoveryFile) -> Result<Option<(PathBuf, 
 }
 
 /// Returns the grant in one of Google's credential files.
-fn google(path: &Path, text: &str) -> Result<Grant> {
+fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
     let origin = path.display().to_string();
     // The parser's error could quote the file.
     let json: Value = serde_json::from_str(text).map_err(|e| {
@@ -325,7 +325,7 @@ fn google(path: &Path, text: &str) -> Result<Grant> {
     for name in needed {
         field(name)?;
     }
-    Ok(Grant {
+    Ok(DiscoveredGrant {
         strategy,
         secret: BTreeMap::from([(material.to_owned(), text.trim().to_owned())]),
         // The grant of a user has its own scopes.
@@ -366,7 +366,7 @@ mod tests {
         files: BTreeMap<&'static str, &'static str>,
     }
 
-    impl Machine for Fake {
+    impl SearchedHost for Fake {
         fn variable(&self, name: &str) -> Option<String> {
             self.variables.get(name).map(|v| (*v).to_owned())
         }
@@ -485,11 +485,11 @@ mod tests {
     #[test]
     fn nothing_that_was_found_shows_in_debug() {
         let grant = gcloud_adc(&machine(&[], &[(ADC, USER)])).unwrap();
-        let found = Found {
+        let found = Discovered {
             values: BTreeMap::from([("K".to_owned(), "hunter2".to_owned())]),
             refresh: Some(("T".to_owned(), grant.clone())),
             origins: vec!["K from the environment".to_owned()],
-            ..Found::default()
+            ..Discovered::default()
         };
         let shown = format!("{grant:?} {found:?}");
         assert!(

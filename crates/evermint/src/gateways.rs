@@ -22,7 +22,7 @@ use tonic_prost::ProstCodec;
 
 use crate::duration::Time;
 use crate::exit::{advised, usage};
-use crate::out::Format;
+use crate::out::OutputFormat;
 
 /// Time to connect to one gateway.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -31,7 +31,7 @@ const CONNECT: Duration = Duration::from_secs(3);
 const REASON: &str = "evermint-reason";
 
 /// A connection to one gateway.
-pub type Wire = InterceptedService<Channel, Bearer>;
+pub type GatewayConnection = InterceptedService<Channel, Bearer>;
 
 /// The gateways of one cluster.
 pub struct Gateways {
@@ -73,7 +73,7 @@ pub struct ClientArgs {
         default_value_t,
         value_name = "FORMAT"
     )]
-    pub output: Format,
+    pub output: OutputFormat,
     /// File with the admin token or a token of an OpenID provider. It is read for each call. `serve` accepts
     /// the admin token in it.
     #[arg(long, global = true, value_name = "FILE")]
@@ -196,7 +196,7 @@ impl Bearer {
 }
 
 /// Decides whether another gateway may be asked after a failed call.
-enum Miss {
+enum FailedCall {
     /// The call had no effect: the next gateway may be asked.
     NotDone(Status),
     /// The call was refused, or may have had an effect.
@@ -250,7 +250,7 @@ impl Gateways {
     /// Opens a stream of a method that changes nothing.
     pub async fn open<T>(
         &self,
-        call: impl AsyncFn(Wire) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
         self.attempt(true, call).await
     }
@@ -274,7 +274,7 @@ impl Gateways {
     async fn attempt<T>(
         &self,
         safe: bool,
-        call: impl AsyncFn(Wire) -> Result<Response<T>, Status>,
+        call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
         let mut missed = Vec::new();
         for _ in 0..self.endpoints.len() {
@@ -282,8 +282,8 @@ impl Gateways {
             let gateway = &self.endpoints[current];
             match self.once(gateway, safe, &call).await {
                 Ok(answer) => return Ok(answer),
-                Err(Miss::Final(status)) => return Err(explain(&gateway.url, &status)),
-                Err(Miss::NotDone(status)) => {
+                Err(FailedCall::Final(status)) => return Err(explain(&gateway.url, &status)),
+                Err(FailedCall::NotDone(status)) => {
                     missed.push((gateway.url.as_str(), status));
                     self.turn();
                 }
@@ -296,16 +296,17 @@ impl Gateways {
         &self,
         gateway: &Gateway,
         safe: bool,
-        call: &impl AsyncFn(Wire) -> Result<Response<T>, Status>,
-    ) -> Result<T, Miss> {
+        call: &impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
+    ) -> Result<T, FailedCall> {
         let channel = match &gateway.tls {
             Some(tls) => gateway.endpoint.connect_with_connector(tls.clone()).await,
             None => gateway.endpoint.connect().await,
         };
         let channel =
-            channel.map_err(|error| Miss::NotDone(Status::unavailable(causes(&error))))?;
+            channel.map_err(|error| FailedCall::NotDone(Status::unavailable(causes(&error))))?;
         let bearer = Bearer::of(self.token_file.as_deref());
-        let bearer = bearer.map_err(|e| Miss::Final(Status::unauthenticated(e.to_string())))?;
+        let bearer =
+            bearer.map_err(|e| FailedCall::Final(Status::unauthenticated(e.to_string())))?;
         let wire = InterceptedService::new(channel, bearer);
         match call(wire).await {
             Ok(response) => Ok(response.into_inner()),
@@ -318,9 +319,9 @@ impl Gateways {
                     || status.code() == Code::Internal && !told;
                 Err(
                     if status.code() == Code::Unavailable && told || lost && safe {
-                        Miss::NotDone(status)
+                        FailedCall::NotDone(status)
                     } else {
-                        Miss::Final(status)
+                        FailedCall::Final(status)
                     },
                 )
             }
@@ -328,7 +329,10 @@ impl Gateways {
     }
 }
 
-async fn unary<M: Method>(wire: Wire, request: M) -> Result<Response<M::Response>, Status> {
+async fn unary<M: Method>(
+    wire: GatewayConnection,
+    request: M,
+) -> Result<Response<M::Response>, Status> {
     let mut grpc = Grpc::new(wire);
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unknown(error.to_string()))?;
@@ -412,7 +416,7 @@ fn nobody(missed: &[(&str, Status)]) -> anyhow::Error {
     let advice = if untrusted {
         "name the gateways' certificate authority with --tls-ca, and the gateway as its certificate does"
     } else if answered {
-        "again in a moment: the cluster may be electing a leader; `evermint cluster status` shows who is there"
+        "again in a moment: the cluster may be electing a leader; `evermint cluster status` lists the replicas"
     } else {
         "start one with `evermint dev` or `evermint serve`, or name a running one with --gateway"
     };
@@ -434,8 +438,10 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         message => message,
     };
     let advice = match (status.code(), reason) {
-        (Code::NotFound, _) => "check the name and the --workspace; `list` shows what is there",
-        (Code::AlreadyExists, _) => "choose another name, or `update` what is there",
+        (Code::NotFound, _) => {
+            "check the name and the --workspace; `list` shows the existing names"
+        }
+        (Code::AlreadyExists, _) => "choose another name, or `update` the existing object",
         (_, "version-mismatch") => "read it again, then repeat the change with its current version",
         (_, "in-use") => "detach it from its sandboxes and delete its routes first",
         (_, "refresh-managed") => {
@@ -460,20 +466,20 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         (_, "grant-at-stake") => {
             "rotate without --revoke: the old token ends by itself; `refresh delete --revoke` ends all of the grant"
         }
-        (_, "outcome-unknown" | "done-elsewhere") => "look what is there before you repeat it",
-        (Code::InvalidArgument, _) => "correct what is named; --help says what is expected",
+        (_, "outcome-unknown" | "done-elsewhere") => "check the state before you retry",
+        (Code::InvalidArgument, _) => "correct the named fields; --help describes them",
         (Code::Unauthenticated, _) => {
             "give a valid token with --admin-token-file, or a certificate with --client-cert and --client-key"
         }
         (Code::PermissionDenied, _) => "use a token that is allowed to do this",
         (Code::Unavailable | Code::Unknown, _) | (Code::Internal, "") => {
-            "look what is there before you repeat it: the gateway was lost in mid-call"
+            "check the state before you retry: the gateway was lost in mid-call"
         }
         (Code::Cancelled, "") if url.starts_with("http:") => {
-            "use https:// if this gateway speaks TLS; else look what is there before you repeat it"
+            "use https:// if this gateway speaks TLS; else check the state before you retry"
         }
         (Code::DeadlineExceeded | Code::Cancelled, _) => {
-            "look what is there before you repeat it, or give more time with --deadline"
+            "check the state before you retry, or give more time with --deadline"
         }
         (Code::Unimplemented, _) => {
             "use programs of one version: this gateway does not know the call"
@@ -513,7 +519,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_gateway_is_refused() {
+    fn an_invalid_gateway_url_is_refused() {
         for url in ["", "localhost:7443", "ftp://x", "http://", "/x"] {
             let error = Gateways::new(&args(url)).err();
             assert!(error.is_some(), "{url}");

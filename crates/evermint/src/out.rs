@@ -8,9 +8,9 @@ use serde::Serialize;
 
 use crate::page::{Page, Style, wall_ms};
 
-/// Format of the output.
+/// The values of `--output`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum OutputFormat {
     /// Tables for people: long names may be cut, times are relative.
     #[default]
     Table,
@@ -29,18 +29,18 @@ pub trait Render {
 /// Standard output.
 #[derive(Clone, Copy, Debug)]
 pub struct Out {
-    format: Format,
+    format: OutputFormat,
 }
 
 impl Out {
     /// Writes in `format`.
-    pub fn new(format: Format) -> Self {
+    pub fn new(format: OutputFormat) -> Self {
         Self { format }
     }
 
     /// Whether the format is for programs.
     pub fn is_for_programs(self) -> bool {
-        self.format != Format::Table
+        self.format != OutputFormat::Table
     }
 
     /// Shows one result.
@@ -51,9 +51,9 @@ impl Out {
     /// Shows one result, which `render` writes as text.
     pub fn show_as(self, answer: &impl Serialize, render: impl FnOnce(&mut Page)) -> Result<()> {
         write(&match self.format {
-            Format::Json => serde_json::to_string_pretty(answer)? + "\n",
-            Format::Yaml => yaml(answer)?,
-            Format::Table => text(render),
+            OutputFormat::Json => serde_json::to_string_pretty(answer)? + "\n",
+            OutputFormat::Yaml => yaml(answer)?,
+            OutputFormat::Table => text(render),
         })
     }
 
@@ -68,9 +68,9 @@ impl Out {
     /// Shows one of many results: one line each in JSON, documents after `---` in YAML.
     pub fn show_next<T: Render + Serialize>(self, answer: &T) -> Result<()> {
         write(&match self.format {
-            Format::Json => serde_json::to_string(answer)? + "\n",
-            Format::Yaml => format!("---\n{}", yaml(answer)?),
-            Format::Table => text(|page| answer.render(page)),
+            OutputFormat::Json => serde_json::to_string(answer)? + "\n",
+            OutputFormat::Yaml => format!("---\n{}", yaml(answer)?),
+            OutputFormat::Table => text(|page| answer.render(page)),
         })
     }
 }

@@ -11,7 +11,7 @@ use crate::exit::usage;
 use crate::memory;
 use crate::proxies;
 use crate::settings::{Layer, LogFormat, Settings};
-use crate::wire::Replica;
+use crate::wire::RunningReplica;
 
 const EXAMPLES: &str = "\
 Every setting can be given in a TOML file (--config), in the environment, and as a flag; a flag
@@ -29,7 +29,7 @@ SIGTERM or SIGINT stops it in good order; a second one stops it at once.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct ServeArgs {
     /// TOML file with settings.
     #[arg(long, env = "EVERMINT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -37,7 +37,7 @@ pub struct Args {
     layer: Layer,
 }
 
-impl Args {
+impl ServeArgs {
     /// Reads the settings from the arguments, the environment and the file.
     pub fn settings(self) -> Result<Settings> {
         Settings::load(self.layer, self.config.as_deref())
@@ -45,7 +45,7 @@ impl Args {
 }
 
 /// Runs a replica until SIGTERM or SIGINT.
-pub async fn run(args: Args) -> Result<ExitCode> {
+pub async fn run(args: ServeArgs) -> Result<ExitCode> {
     let settings = args.settings()?;
     log_to_stderr(settings.log_format, &settings.log_filter)?;
     #[cfg(feature = "failpoints")]
@@ -73,7 +73,7 @@ pub async fn run(args: Args) -> Result<ExitCode> {
     }
     let grace = settings.shutdown_grace;
     let data_dir = settings.data_dir.display().to_string();
-    let starting = Box::pin(Replica::start(settings));
+    let starting = Box::pin(RunningReplica::start(settings));
     let mut replica = tokio::select! {
         started = starting => started?,
         signal = stop.wait() => return Err(anyhow!("stopped by {signal} while it was starting")),

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 use evermint_core::proxy::ProxyRule;
 use evermint_core::settings::Settings as ClusterSettings;
 use evermint_gateway::RoleRule;
-use evermint_minter::{CommandLine, EndpointOverride, EndpointPattern, Network, TokenDirectory};
+use evermint_minter::{CommandLine, EndpointOverride, EndpointPattern, IpNetwork, TokenDirectory};
 use serde::{Deserialize, Serialize};
 
 use crate::duration::Time;
@@ -177,7 +177,7 @@ settings! {
     /// Networks of load balancers that send the PROXY protocol. Limits and the audit trail then use the addresses of
     /// their clients.
     #[arg(long, value_delimiter = ',', value_name = "NETWORK,…", help_heading = "API")]
-    value api_balancers: Vec<Network> = Vec::new();
+    value api_balancers: Vec<IpNetwork> = Vec::new();
     /// Authorities of client certificates for operators, in PEM. Needs TLS. Do not use the authority of the replicas.
     #[arg(long, value_name = "FILE", help_heading = "API")]
     maybe api_client_ca: PathBuf = None;
@@ -327,7 +327,7 @@ settings! {
     value issuers_allow_loopback: bool = false;
     /// Private networks with issuers, such as 10.20.0.0/16.
     #[arg(long, value_delimiter = ',', value_name = "CIDR,…", help_heading = "Issuers")]
-    value issuers_allow_networks: Vec<Network> = Vec::new();
+    value issuers_allow_networks: Vec<IpNetwork> = Vec::new();
     /// Token endpoints that do not come from a built-in profile or a profile of the platform: hosts (idp.example.com,
     /// *.example.com) or URL prefixes. The same on all replicas.
     #[arg(long, value_delimiter = ',', value_name = "PATTERN,…", help_heading = "Issuers")]

@@ -29,7 +29,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const ANSWER_MAX: usize = 256 << 10;
 
 /// Proof of identity for a replica.
-pub enum Login {
+pub enum TokenLogin {
     /// A client and its secret.
     Client {
         /// Id of the client.
@@ -49,7 +49,7 @@ pub enum Login {
 }
 
 /// A live token.
-pub struct Token {
+pub struct FetchedToken {
     /// Key of its credential.
     pub key: String,
     /// All values that were minted together, by variable name. The token itself is under `key`.
@@ -64,7 +64,7 @@ pub struct Token {
 
 /// The JSON form of a token.
 #[derive(Deserialize)]
-struct Answer {
+struct TokenJson {
     key: String,
     value: String,
     #[serde(default)]
@@ -81,21 +81,21 @@ pub struct TokenReader {
     urls: Vec<Url>,
     /// The replica that is asked next.
     current: AtomicUsize,
-    login: Login,
+    login: TokenLogin,
     /// Time for all attempts of one [`read`](Self::read).
     deadline: Duration,
 }
 
 /// An attempt that gave no token.
 #[derive(Debug)]
-pub struct Miss {
+pub struct TokenReadError {
     replica: String,
     /// `None` if the replica did not answer.
     status: Option<StatusCode>,
     problem: String,
 }
 
-impl Token {
+impl FetchedToken {
     /// The token itself.
     pub fn value(&self) -> &str {
         self.get(&self.key).unwrap_or_default()
@@ -106,7 +106,7 @@ impl Token {
         self.values.get(name)?.expose_str()
     }
 
-    fn new(answer: Answer, tag: Option<HeaderValue>) -> Result<Self, jiff::Error> {
+    fn new(answer: TokenJson, tag: Option<HeaderValue>) -> Result<Self, jiff::Error> {
         let expires_at = answer.expires_at.map(|at| at.parse()).transpose()?;
         let mut values: BTreeMap<_, _> = answer
             .values
@@ -124,19 +124,23 @@ impl Token {
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for FetchedToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Token({} generation {})", self.key, self.generation)
+        write!(
+            f,
+            "FetchedToken({} generation {})",
+            self.key, self.generation
+        )
     }
 }
 
-impl fmt::Display for Miss {
+impl fmt::Display for TokenReadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.replica, self.problem)
     }
 }
 
-impl Miss {
+impl TokenReadError {
     /// Whether the replica refused the request. A replica that has not caught up may refuse a client or
     /// a provider that others know.
     pub fn is_refusal(&self) -> bool {
@@ -173,7 +177,7 @@ impl TokenReader {
     pub fn new(
         args: &ClientArgs,
         (provider, key): (&str, Option<&str>),
-        login: Login,
+        login: TokenLogin,
     ) -> Result<Self> {
         let urls = args.gateway.iter().map(|gateway| {
             let url = credential_url(gateway, &args.workspace, provider, key).ok_or_else(|| {
@@ -182,7 +186,7 @@ impl TokenReader {
                 ))
             })?;
             let is_private = url.scheme() == "https" || url.host_str().is_some_and(is_loopback);
-            if !is_private && !matches!(login, Login::None) {
+            if !is_private && !matches!(login, TokenLogin::None) {
                 return Err(usage(format!(
                     "a secret is not sent to {gateway} in clear text: use https"
                 )));
@@ -209,7 +213,7 @@ impl TokenReader {
     }
 
     /// Reads the token from one replica after the other, until one has it or the deadline has passed.
-    pub async fn read(&self) -> Result<Token> {
+    pub async fn read(&self) -> Result<FetchedToken> {
         let end = Instant::now() + self.deadline;
         let (mut pause, mut refused) = (PAUSE_MIN, false);
         loop {
@@ -225,7 +229,7 @@ impl TokenReader {
             }
             let answered = misses.iter().filter(|miss| miss.status.is_some());
             let mut answered = answered.peekable();
-            let all_refuse = answered.peek().is_some() && answered.all(Miss::is_refusal);
+            let all_refuse = answered.peek().is_some() && answered.all(TokenReadError::is_refusal);
             if (all_refuse && refused) || Instant::now() + pause >= end {
                 return Err(explained(&misses));
             }
@@ -237,7 +241,11 @@ impl TokenReader {
 
     /// Asks one replica for a token that differs from `last`, for which the replica may wait. `None` if
     /// there is none yet. After a miss, the next call asks another replica.
-    pub async fn next(&self, last: &Token, wait: Duration) -> Result<Option<Token>, Miss> {
+    pub async fn next(
+        &self,
+        last: &FetchedToken,
+        wait: Duration,
+    ) -> Result<Option<FetchedToken>, TokenReadError> {
         let answer = self.ask(Some(last), wait, wait + ATTEMPT).await;
         if answer.is_err() {
             self.turn();
@@ -262,13 +270,13 @@ impl TokenReader {
 
     async fn ask(
         &self,
-        last: Option<&Token>,
+        last: Option<&FetchedToken>,
         wait: Duration,
         timeout: Duration,
-    ) -> Result<Option<Token>, Miss> {
+    ) -> Result<Option<FetchedToken>, TokenReadError> {
         let mut url = self.urls[self.current.load(Ordering::Relaxed) % self.urls.len()].clone();
         let replica = url.origin().ascii_serialization();
-        let miss = |status, problem| Miss {
+        let miss = |status, problem| TokenReadError {
             replica: replica.clone(),
             status,
             problem,
@@ -277,7 +285,7 @@ impl TokenReader {
             url.query_pairs_mut()
                 .append_pair("wait", &wait.as_secs().to_string());
         }
-        if let Login::Bearer {
+        if let TokenLogin::Bearer {
             client: Some(id), ..
         } = &self.login
         {
@@ -303,7 +311,7 @@ impl TokenReader {
             return Err(miss(Some(status), refusal(status, body.expose())));
         }
         // The position of an error is shown, not the text: it contains the token.
-        let answer = serde_json::from_slice::<Answer>(body.expose()).map_err(|error| {
+        let answer = serde_json::from_slice::<TokenJson>(body.expose()).map_err(|error| {
             let problem = format!(
                 "the answer is not a token in JSON (line {}, column {})",
                 error.line(),
@@ -311,7 +319,7 @@ impl TokenReader {
             );
             miss(None, problem)
         })?;
-        let token = Token::new(answer, tag);
+        let token = FetchedToken::new(answer, tag);
         token
             .map(Some)
             .map_err(|error| miss(None, error.to_string()))
@@ -319,14 +327,14 @@ impl TokenReader {
 
     fn authorize(&self, request: RequestBuilder) -> Result<RequestBuilder> {
         Ok(match &self.login {
-            Login::Client { id, secret } => request.basic_auth(id, secret.expose_str()),
-            Login::Bearer { file, .. } => {
+            TokenLogin::Client { id, secret } => request.basic_auth(id, secret.expose_str()),
+            TokenLogin::Bearer { file, .. } => {
                 let token = evermint_client::TokenFile::new(file).read();
                 let token = token
                     .with_context(|| format!("cannot read a token from {}", file.display()))?;
                 request.bearer_auth(token.expose_str().unwrap_or_default())
             }
-            Login::None => request,
+            TokenLogin::None => request,
         })
     }
 }
@@ -391,14 +399,14 @@ fn cause(error: &reqwest::Error) -> String {
 }
 
 /// The error after the last attempt. Its advice is for a refusal, if there was one.
-fn explained(misses: &[Miss]) -> anyhow::Error {
+fn explained(misses: &[TokenReadError]) -> anyhow::Error {
     let told = match misses {
         [first, others @ ..] if others.iter().all(|miss| miss.problem == first.problem) => {
             first.problem.clone()
         }
         _ => misses
             .iter()
-            .map(Miss::to_string)
+            .map(TokenReadError::to_string)
             .collect::<Vec<_>>()
             .join("; "),
     };
@@ -409,7 +417,7 @@ fn explained(misses: &[Miss]) -> anyhow::Error {
         .or(misses.first());
     advised(
         format!("no replica gave a token: {told}"),
-        telling.map_or("give more time with --deadline", Miss::advice),
+        telling.map_or("give more time with --deadline", TokenReadError::advice),
     )
 }
 

@@ -41,14 +41,14 @@ pub(crate) const EXPORT: Duration = Duration::from_secs(5);
 pub(crate) struct Traces(mpsc::Sender<SpanData>);
 
 /// A part of a mint.
-pub(crate) struct Step {
+pub(crate) struct MintStep {
     name: &'static str,
     ticket: TicketId,
     credential: CredentialId,
     start: SystemTime,
 }
 
-impl Step {
+impl MintStep {
     /// A step that begins now.
     pub(crate) fn new(name: &'static str, credential: &CredentialId, ticket: TicketId) -> Self {
         Self {
@@ -87,7 +87,7 @@ impl Traces {
     }
 
     /// Ends a step now.
-    pub(crate) fn add(&self, step: Step, problem: Option<String>) {
+    pub(crate) fn add(&self, step: MintStep, problem: Option<String>) {
         let ticket = step.ticket.0.to_be_bytes();
         let trace = TraceId::from_bytes(ticket);
         let [.., a, b, c, d, e, f, g, h] = ticket;
@@ -138,7 +138,7 @@ impl Traces {
                         end: TicketEnd::Committed(_),
                     }) = credential.settled
                 {
-                    self.add(Step::new("serve", id, ticket), None);
+                    self.add(MintStep::new("serve", id, ticket), None);
                 }
             }
             position = change.state.meta.position;

@@ -29,9 +29,8 @@ const PATHS: [&str; 3] = [
     "GITHUB_APP_PRIVATE_KEY_PATH",
 ];
 
-/// Source of a value.
 #[derive(Clone, PartialEq, Eq)]
-enum Source {
+enum ValueSource {
     Literal(String),
     File(PathBuf),
     Stdin,
@@ -47,7 +46,7 @@ enum Source {
 pub struct KeyValue {
     /// The text before the first `=`.
     pub key: String,
-    source: Source,
+    source: ValueSource,
 }
 
 impl KeyValue {
@@ -55,7 +54,7 @@ impl KeyValue {
     pub fn from_env(key: impl Into<String>, variable: impl Into<String>) -> Self {
         Self {
             key: key.into(),
-            source: Source::Env(variable.into()),
+            source: ValueSource::Env(variable.into()),
         }
     }
 
@@ -67,11 +66,11 @@ impl KeyValue {
 
     fn read(&self, stdin: &mut dyn Read) -> Result<String> {
         let (text, origin) = match &self.source {
-            Source::Literal(value) if self.is_path(value) => {
-                return self.with(Source::File(value.into())).read(stdin);
+            ValueSource::Literal(value) if self.is_path(value) => {
+                return self.with(ValueSource::File(value.into())).read(stdin);
             }
-            Source::Literal(value) => return Ok(value.clone()),
-            Source::Env(name) => {
+            ValueSource::Literal(value) => return Ok(value.clone()),
+            ValueSource::Env(name) => {
                 let value = std::env::var(name).map_err(|_| {
                     usage(format!(
                         "{}: the environment variable {name} is not set, or is not valid text",
@@ -79,17 +78,17 @@ impl KeyValue {
                     ))
                 })?;
                 if self.is_path(&value) {
-                    return self.with(Source::File(value.into())).read(stdin);
+                    return self.with(ValueSource::File(value.into())).read(stdin);
                 }
                 (value, format!("the environment variable {name}"))
             }
-            Source::File(path) => {
+            ValueSource::File(path) => {
                 let file = std::fs::File::open(path)
                     .with_context(|| format!("{}: cannot read {}", self.key, path.display()))?;
                 let origin = path.display().to_string();
                 (self.take(file, &origin)?, origin)
             }
-            Source::Stdin => {
+            ValueSource::Stdin => {
                 if std::io::stdin().is_terminal() {
                     note(&format!("{}: end it with Enter and Ctrl-D", self.key));
                 }
@@ -103,7 +102,7 @@ impl KeyValue {
         Ok(text)
     }
 
-    fn with(&self, source: Source) -> Self {
+    fn with(&self, source: ValueSource) -> Self {
         Self {
             key: self.key.clone(),
             source,
@@ -160,15 +159,15 @@ impl FromStr for KeyValue {
             None => return Ok(Self::from_env(text, text)),
         };
         let source = if value == "-" {
-            Source::Stdin
+            ValueSource::Stdin
         } else if value.starts_with("@@") {
-            Source::Literal(value[1..].to_owned())
+            ValueSource::Literal(value[1..].to_owned())
         } else if let Some(path) = value.strip_prefix('@') {
-            Source::File(path.into())
+            ValueSource::File(path.into())
         } else if let Some(name) = value.strip_prefix("env:") {
-            Source::Env(name.to_owned())
+            ValueSource::Env(name.to_owned())
         } else {
-            Source::Literal(value.to_owned())
+            ValueSource::Literal(value.to_owned())
         };
         Ok(Self {
             key: key.to_owned(),
@@ -185,12 +184,12 @@ impl fmt::Debug for KeyValue {
 
 /// Reads the values of one command, and collects the secrets that are visible on its command line.
 #[derive(Debug, Default)]
-pub struct Reader {
+pub struct ValueReader {
     stdin: Option<String>,
     exposed: Vec<String>,
 }
 
-impl Reader {
+impl ValueReader {
     /// Reads values that are not secret, in order.
     pub fn plain(&mut self, given: &[KeyValue]) -> Result<BTreeMap<String, String>> {
         self.check_stdin(given)?;
@@ -210,7 +209,7 @@ impl Reader {
     pub fn note_exposed(&mut self, given: &[KeyValue], is_secret: impl Fn(&str) -> bool) {
         let exposed = given
             .iter()
-            .filter(|given| matches!(&given.source, Source::Literal(v) if !given.is_path(v)))
+            .filter(|given| matches!(&given.source, ValueSource::Literal(v) if !given.is_path(v)))
             .filter(|given| is_secret(&given.key));
         self.exposed.extend(exposed.map(|given| given.key.clone()));
     }
@@ -227,7 +226,7 @@ impl Reader {
 
     /// Standard input can be read only once, so a second use is refused before the first one reads.
     fn check_stdin(&mut self, given: &[KeyValue]) -> Result<()> {
-        for given in given.iter().filter(|g| g.source == Source::Stdin) {
+        for given in given.iter().filter(|g| g.source == ValueSource::Stdin) {
             if let Some(first) = self.stdin.replace(given.key.clone()) {
                 return Err(usage(format!(
                     "{first} and {} both read standard input: give one as KEY=@FILE or KEY=env:NAME",
@@ -392,7 +391,7 @@ mod tests {
             (["a=-", "b=-"], "a and b both read standard input"),
         ] {
             let pairs = pairs.map(|p| p.parse::<KeyValue>().unwrap());
-            let error = Reader::default().secret(&pairs);
+            let error = ValueReader::default().secret(&pairs);
             let error = error.unwrap_err().to_string();
             assert!(error.contains(named), "{error}");
         }
@@ -401,7 +400,7 @@ mod tests {
     #[test]
     fn secrets_on_the_line_are_remembered_by_their_keys() {
         let pairs = ["a=plain", "b=env:CARGO_PKG_NAME"].map(|p| p.parse::<KeyValue>().unwrap());
-        let mut reader = Reader::default();
+        let mut reader = ValueReader::default();
         reader.secret(&pairs).unwrap();
         assert_eq!(reader.exposed, ["a"]);
         assert!(!format!("{reader:?} {pairs:?}").contains("plain"));

@@ -39,17 +39,17 @@ use crate::settings::Settings;
 use crate::traces::Traces;
 use admin_token::AdminTokenFile;
 use audit_export::Exporter;
-use backups::Backups;
-use keys::Rotation;
-use port::{Control, Policy, Stored, Web, keep_status, raft_status};
+use backups::BackupSchedule;
+use keys::KeyRotator;
+use port::{ActorResponses, Control, MinterWeb, Policy, keep_status, raft_status};
 
 /// The directory of the mint journal, beside the store.
 const JOURNAL: &str = "journal";
 /// The directory of unreadable issuer responses.
 const RESPONSES: &str = "responses";
 
-/// A running replica.
-pub struct Replica {
+/// Owns the tasks and servers of one `evermint serve` process.
+pub struct RunningReplica {
     /// The address of the API for clients.
     pub api_addr: SocketAddr,
     /// The address of the console, probes and metrics.
@@ -65,24 +65,24 @@ pub struct Replica {
     stop: CancellationToken,
     /// Ends the parts that may finish their work after `stop`.
     kill: CancellationToken,
-    parts: JoinSet<Ended>,
+    parts: JoinSet<EndedTask>,
     _admin: Admin,
 }
 
 /// Runs a part of the replica.
-async fn part(part: &'static str, run: impl Future<Output = Result<bool>>) -> Ended {
+async fn part(part: &'static str, run: impl Future<Output = Result<bool>>) -> EndedTask {
     let outcome = run.await;
-    Ended { part, outcome }
+    EndedTask { part, outcome }
 }
 
 /// A part that has ended.
-struct Ended {
+struct EndedTask {
     part: &'static str,
     /// Whether all work was completed.
     outcome: Result<bool>,
 }
 
-impl Replica {
+impl RunningReplica {
     /// Starts a replica. Returns when it listens and has started to join its cluster.
     ///
     /// # Errors
@@ -101,7 +101,7 @@ impl Replica {
             .transpose()?;
         let issuers = config::issuers(&settings)?;
         let minter = Arc::new(HttpMinter::new(&issuers)?);
-        let web = Arc::new(evermint_minter::Web::new(&issuers)?);
+        let web = Arc::new(evermint_minter::WebClient::new(&issuers)?);
 
         let listener = TcpListener::bind(settings.api_listen)
             .await
@@ -136,7 +136,7 @@ impl Replica {
             loaded,
             stop.clone(),
         );
-        let rotation = Rotation {
+        let rotation = KeyRotator {
             proposer: Arc::clone(&proposer),
             view: Arc::clone(&view),
             keyring: Arc::clone(&keyring),
@@ -188,7 +188,7 @@ impl Replica {
             kill.clone(),
         );
         parts.spawn(part("the actors", actors));
-        if let Some(backups) = Backups::new(&settings, &node, &keyring) {
+        if let Some(backups) = BackupSchedule::new(&settings, &node, &keyring) {
             let run = backups.run(stop.clone()).map(|()| Ok(true));
             parts.spawn(part("the scheduled backups", run));
         }
@@ -213,8 +213,8 @@ impl Replica {
                 status: raft.clone(),
                 keyring: Arc::clone(&keyring),
             }),
-            responses: Arc::new(Stored(responses)),
-            web: Arc::new(Web(web)),
+            responses: Arc::new(ActorResponses(responses)),
+            web: Arc::new(MinterWeb(web)),
             metrics: gateway_metrics,
         };
         let token = admin.as_ref().map(AdminTokenFile::token);
@@ -250,8 +250,8 @@ impl Replica {
     pub async fn failed(&mut self) -> anyhow::Error {
         let ended = self.parts.join_next().await;
         match ended {
-            Some(Ok(Ended { part, outcome })) => match outcome {
-                Ok(_) => anyhow!("{part} ended by itself"),
+            Some(Ok(EndedTask { part, outcome })) => match outcome {
+                Ok(_) => anyhow!("{part} stopped unexpectedly"),
                 Err(error) => error.context(format!("{part} failed")),
             },
             Some(Err(panic)) => anyhow!("a part of the replica failed: {panic}"),
@@ -274,7 +274,7 @@ impl Replica {
         while let Some(ended) = self.parts.join_next().await {
             drained &= matches!(
                 ended,
-                Ok(Ended {
+                Ok(EndedTask {
                     outcome: Ok(true),
                     ..
                 })

@@ -108,7 +108,7 @@ fn both_spellings_of_a_command_are_understood() {
 }
 
 #[test]
-fn what_is_asked_wrongly_is_refused_with_what_is_expected() {
+fn invalid_input_is_refused_with_the_expected_form() {
     for (line, named) in [
         ("provider create --type t", "NAME"),
         ("provider create a --name b --type t", "cannot be used with"),

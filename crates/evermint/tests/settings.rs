@@ -53,7 +53,7 @@ fn the_example_file_has_every_setting_once() {
 }
 
 #[test]
-fn what_the_example_file_comments_out_is_valid() {
+fn commented_settings_of_the_example_file_are_valid() {
     let all: String = example()
         .lines()
         .map(|line| match line.strip_prefix("# ") {
@@ -82,7 +82,7 @@ fn every_setting_has_a_comment_in_the_example_file() {
 }
 
 #[test]
-fn what_is_unknown_is_refused_by_its_name() {
+fn an_unknown_setting_is_refused_by_its_name() {
     for (text, named) in [
         ("data_dri = \"x\"", "data_dri"),
         ("[api]\nlisen = \"x\"", "lisen in [api]"),

@@ -8,7 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use evermint::settings::Settings;
-use evermint::wire::Replica;
+use evermint::wire::RunningReplica;
 use evermint_core::port::StateView as _;
 use evermint_ports::free_port;
 
@@ -40,8 +40,8 @@ fn settings(dir: &Path, kek: &str) -> Settings {
     }
 }
 
-async fn start(settings: Settings) -> anyhow::Result<Replica> {
-    let starting = Box::pin(Replica::start(settings));
+async fn start(settings: Settings) -> anyhow::Result<RunningReplica> {
+    let starting = Box::pin(RunningReplica::start(settings));
     tokio::time::timeout(Duration::from_secs(30), starting).await?
 }
 
@@ -99,7 +99,7 @@ async fn another_kek_is_refused_by_its_name() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_replica_cannot_start_with_is_explained() {
+async fn a_configuration_that_prevents_the_start_is_explained() {
     let dir = tempfile::tempdir().unwrap();
     let good = settings(dir.path(), "kek");
     let missing = dir.path().join("missing");
@@ -187,7 +187,7 @@ async fn probes_tell_a_replica_that_starts_from_one_that_serves() {
         peers: vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()],
         ..alone.clone()
     };
-    let starting = tokio::spawn(Box::pin(Replica::start(waiting)));
+    let starting = tokio::spawn(Box::pin(RunningReplica::start(waiting)));
     let live = async {
         while probe(port, "/livez").await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;

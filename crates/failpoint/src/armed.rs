@@ -7,7 +7,7 @@ use std::{env, fs, io};
 
 use rustix::process::{Signal, getpid, kill_process};
 
-use crate::{Action, Bug, DIRECTORY, HIT, PLANTED, Point};
+use crate::{Bug, DIRECTORY, FailpointAction, HIT, PLANTED, Point};
 
 /// Contained in every program with failpoints, and in no other. A replica with failpoints logs it at
 /// the start.
@@ -34,11 +34,11 @@ pub fn check(point: Point, subject: &str) -> io::Result<()> {
     let Some(dir) = directory() else {
         return Ok(());
     };
-    while armed(dir, point, subject) == Some(Action::Hold) {
+    while armed(dir, point, subject) == Some(FailpointAction::Hold) {
         std::thread::sleep(LOOK_EVERY);
     }
     match take(dir, point, subject) {
-        Some(Action::Fail) => Err(io::Error::other(format!("failpoint {point}"))),
+        Some(FailpointAction::Fail) => Err(io::Error::other(format!("failpoint {point}"))),
         Some(action) => {
             act(action);
             Ok(())
@@ -52,7 +52,7 @@ pub async fn hold(point: Point) {
     let Some(dir) = directory() else {
         return;
     };
-    while armed(dir, point, "") == Some(Action::Hold) {
+    while armed(dir, point, "") == Some(FailpointAction::Hold) {
         tokio::time::sleep(LOOK_EVERY).await;
     }
     reach(point, "");
@@ -72,7 +72,7 @@ fn directory() -> Option<&'static Path> {
 }
 
 /// The action that is armed at `point` for `subject`.
-fn armed(dir: &Path, point: Point, subject: &str) -> Option<Action> {
+fn armed(dir: &Path, point: Point, subject: &str) -> Option<FailpointAction> {
     let text = fs::read_to_string(dir.join(point.name())).ok()?;
     let mut words = text.split_ascii_whitespace();
     let action = words.next()?.parse().ok()?;
@@ -80,18 +80,18 @@ fn armed(dir: &Path, point: Point, subject: &str) -> Option<Action> {
 }
 
 /// Like [`armed`], and marks the point as hit, so that only one thread acts.
-fn take(dir: &Path, point: Point, subject: &str) -> Option<Action> {
-    let action = armed(dir, point, subject).filter(|action| *action != Action::Hold)?;
+fn take(dir: &Path, point: Point, subject: &str) -> Option<FailpointAction> {
+    let action = armed(dir, point, subject).filter(|action| *action != FailpointAction::Hold)?;
     let file = dir.join(point.name());
     fs::rename(&file, file.with_extension(HIT)).ok()?;
     Some(action)
 }
 
-fn act(action: Action) {
+fn act(action: FailpointAction) {
     let signal = match action {
-        Action::Kill => Signal::KILL,
-        Action::Stop => Signal::STOP,
-        Action::Fail | Action::Hold => return,
+        FailpointAction::Kill => Signal::KILL,
+        FailpointAction::Stop => Signal::STOP,
+        FailpointAction::Fail | FailpointAction::Hold => return,
     };
     kill_process(getpid(), signal).expect("a process may signal itself");
     // The signal may reach another thread first, so wait until it has reached all.
@@ -115,7 +115,10 @@ mod tests {
         assert_eq!(take(dir, Point::BeforeSend, "B"), None);
         assert_eq!(take(dir, Point::AfterAnswer, "A"), None);
         assert!(!dir.join("before-send.hit").exists());
-        assert_eq!(take(dir, Point::BeforeSend, "A"), Some(Action::Kill));
+        assert_eq!(
+            take(dir, Point::BeforeSend, "A"),
+            Some(FailpointAction::Kill)
+        );
         assert!(dir.join("before-send.hit").exists());
         assert_eq!(take(dir, Point::BeforeSend, "A"), None, "it has acted");
     }
@@ -125,8 +128,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         for (text, expected) in [
-            ("fail", Some(Action::Fail)),
-            ("stop\n", Some(Action::Stop)),
+            ("fail", Some(FailpointAction::Fail)),
+            ("stop\n", Some(FailpointAction::Stop)),
             ("explode", None),
             ("", None),
         ] {
@@ -141,6 +144,9 @@ mod tests {
         let dir = dir.path();
         arm(dir, Point::BeforeApply, "hold");
         assert_eq!(take(dir, Point::BeforeApply, ""), None);
-        assert_eq!(armed(dir, Point::BeforeApply, ""), Some(Action::Hold));
+        assert_eq!(
+            armed(dir, Point::BeforeApply, ""),
+            Some(FailpointAction::Hold)
+        );
     }
 }

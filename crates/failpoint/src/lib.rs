@@ -4,7 +4,7 @@
 //! functions are empty.
 //!
 //! The environment variable in [`DIRECTORY`] names a directory that controls one running process. To arm
-//! a point, write a file with its name that contains the [`Action`] and, optionally, a subject:
+//! a point, write a file with its name that contains the [`FailpointAction`] and, optionally, a subject:
 //!
 //! ```text
 //! echo 'kill CRM_TOKEN' > DIR/before-commit
@@ -27,7 +27,7 @@ pub use armed::{MARK, check, hold, planted, reach};
 pub use disarmed::{check, hold, planted, reach};
 
 pub use bug::Bug;
-pub use point::{Action, Point};
+pub use point::{FailpointAction, Point};
 
 /// The environment variable that names the directory of armed points.
 pub const DIRECTORY: &str = "EVERMINT_FAILPOINTS";

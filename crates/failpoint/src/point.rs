@@ -57,7 +57,7 @@ impl Point {
     ];
 
     /// The leader's tasks. The subject of an expiry is the credential's key.
-    pub const DUTIES: [Self; 4] = [
+    pub const LEADER_TASKS: [Self; 4] = [
         Self::BeforeExpire,
         Self::AfterExpire,
         Self::BeforeAssign,
@@ -107,7 +107,7 @@ impl fmt::Display for Point {
 
 /// The action at an armed failpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum FailpointAction {
     /// The process kills itself with SIGKILL.
     Kill,
     /// The process stops itself with SIGSTOP until it receives SIGCONT.
@@ -119,7 +119,7 @@ pub enum Action {
     Hold,
 }
 
-impl Action {
+impl FailpointAction {
     /// The first word in the file of an armed point.
     pub const fn name(self) -> &'static str {
         match self {
@@ -131,13 +131,13 @@ impl Action {
     }
 }
 
-impl fmt::Display for Action {
+impl fmt::Display for FailpointAction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.name())
     }
 }
 
-impl FromStr for Action {
+impl FromStr for FailpointAction {
     type Err = ();
 
     fn from_str(name: &str) -> Result<Self, ()> {

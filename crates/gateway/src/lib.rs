@@ -39,15 +39,15 @@ pub use auth::authenticate::AdminToken;
 pub use auth::caller::{AuthMethod, Caller, Operator};
 pub use auth::jwks::KEEP as OIDC_KEYS_KEPT;
 pub use auth::oidc::Oidc;
-pub use auth::policy::{METHODS, Method, Place, Who};
+pub use auth::policy::{AllowedCallers, METHODS, Method, RoleScope};
 pub use auth::roles::{NotARule, Role as CallerRole, RoleRule, Roles};
 pub use auth::sandbox_token::SandboxClaims;
 pub use limits::bounds::Bounds;
-pub use local::{LocalApi, LocalChannel, LocalClient, Login};
+pub use local::{LocalApi, LocalChannel, LocalClient, LocalLogin};
 pub use metrics::Metrics;
 pub use ports::{
-    AuditExport, BackupPieces, ClusterControl, ControlError, Peer, Ports, RaftStatus,
-    RefreshPolicy, Role, StoredResponses, Web,
+    AuditExport, BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, Ports,
+    RaftStatus, RefreshPolicy, StoredResponses, Web,
 };
-pub use replica_state::Limits;
+pub use replica_state::ReadLimits;
 pub use server::{ClientCertificates, Config, Error, TlsFiles, serve};

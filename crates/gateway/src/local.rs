@@ -18,9 +18,9 @@ use crate::transport::middleware::Middleware;
 
 /// The API of this replica. It answers as soon as the server runs.
 #[derive(Clone, Default)]
-pub struct LocalApi(Arc<OnceLock<Server>>);
+pub struct LocalApi(Arc<OnceLock<LocalServer>>);
 
-struct Server {
+struct LocalServer {
     routes: Routes,
     middleware: Arc<Middleware>,
 }
@@ -40,12 +40,12 @@ pub struct LocalClient {
     /// The remote end of its connection.
     pub address: SocketAddr,
     /// Its login, if it has one.
-    pub login: Option<Login>,
+    pub login: Option<LocalLogin>,
 }
 
 /// The login of a client.
 #[derive(Clone)]
-pub enum Login {
+pub enum LocalLogin {
     /// Its `authorization` header.
     Header(HeaderValue),
     /// The user that [`LocalApi::log_in`] returned.
@@ -55,11 +55,11 @@ pub enum Login {
 impl Interceptor for LocalClient {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         match &self.login {
-            Some(Login::Header(value)) => {
+            Some(LocalLogin::Header(value)) => {
                 let headers = request.metadata_mut().as_mut();
                 headers.insert(header::AUTHORIZATION, value.clone());
             }
-            Some(Login::User(operator)) => {
+            Some(LocalLogin::User(operator)) => {
                 request.extensions_mut().insert(Arc::clone(operator));
             }
             None => {}
@@ -74,11 +74,11 @@ impl Interceptor for LocalClient {
 
 impl LocalApi {
     pub(crate) fn start(&self, routes: Routes, middleware: Arc<Middleware>) {
-        let started = self.0.set(Server { routes, middleware });
+        let started = self.0.set(LocalServer { routes, middleware });
         debug_assert!(started.is_ok(), "a server starts once");
     }
 
-    fn server(&self) -> Result<&Server, Status> {
+    fn server(&self) -> Result<&LocalServer, Status> {
         let starting = || Status::unavailable("the replica is starting");
         self.0.get().ok_or_else(starting)
     }
@@ -98,8 +98,8 @@ impl LocalApi {
     /// `UNAVAILABLE` before the server runs; `UNAUTHENTICATED`.
     pub async fn identify(&self, client: &LocalClient) -> Result<Caller, Status> {
         let (operator, authorization) = match client.login.clone() {
-            Some(Login::Header(value)) => (None, Some(value)),
-            Some(Login::User(operator)) => (Some(operator), None),
+            Some(LocalLogin::Header(value)) => (None, Some(value)),
+            Some(LocalLogin::User(operator)) => (Some(operator), None),
             None => (None, None),
         };
         let credentials = Credentials {
@@ -122,13 +122,13 @@ impl LocalApi {
         id_token: &Secret,
         client_id: &str,
         nonce: &str,
-    ) -> Result<Login, Status> {
+    ) -> Result<LocalLogin, Status> {
         let authenticator = &self.server()?.middleware.authenticator;
         let none = || Status::failed_precondition("there is no OpenID provider");
         let provider = authenticator.methods.oidc.as_ref().ok_or_else(none)?;
         let now = authenticator.replica.view.wall();
         let id_token = id_token.expose();
         let operator = provider.logged_in(id_token, client_id, nonce, now);
-        Ok(Login::User(Arc::new(operator.await?)))
+        Ok(LocalLogin::User(Arc::new(operator.await?)))
     }
 }

@@ -15,7 +15,7 @@ use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 use evermint_core::time::UnixMs;
-use evermint_protocol::voters::Health;
+use evermint_protocol::voters::VoterHealth;
 use evermint_seal::Keyring;
 
 use crate::metrics::Metrics;
@@ -154,7 +154,7 @@ pub enum ControlError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
     /// The role of this replica.
-    pub role: Role,
+    pub role: MemberRole,
     /// The newest Raft term that the replica knows.
     pub term: u64,
     /// The leader, if it knows one.
@@ -170,17 +170,17 @@ pub struct RaftStatus {
     /// The index of its newest snapshot; 0 without one.
     pub snapshot_index: u64,
     /// The members, as the leader knows them.
-    pub peers: BTreeMap<ReplicaId, Peer>,
+    pub peers: BTreeMap<ReplicaId, MemberStatus>,
 }
 
-/// The status of one member.
+/// The role and progress of a replica, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Peer {
+pub struct MemberStatus {
     /// Changes with each start of its process.
     pub session: Option<SessionId>,
     /// Log entries that it lacks.
     pub lag: Option<u64>,
-    /// Time since the leader heard of it.
+    /// Age of its newest heartbeat at the leader.
     pub last_heard: Option<Duration>,
     /// The newest position that it has applied.
     pub applied: Option<Position>,
@@ -195,13 +195,13 @@ pub struct Peer {
     /// Why its last scheduled backup failed; empty if it did not.
     pub backup_problem: String,
     /// Its health, according to the leader.
-    pub health: Option<Health>,
+    pub health: Option<VoterHealth>,
 }
 
 /// The Raft role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the words of Raft")]
-pub enum Role {
+#[allow(missing_docs, reason = "standard Raft terms")]
+pub enum MemberRole {
     Leader,
     Follower,
     Candidate,

@@ -8,7 +8,7 @@ use evermint_core::port::StateView;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_failpoint::{Bug, planted};
-use evermint_protocol::reader::{Admission, RECENT, SETTLED, admit};
+use evermint_protocol::reader::{RECENT, ReadDecision, SETTLED, admit};
 use tokio::time::Instant;
 
 use crate::bundle::read_index::ReadIndexBarrier;
@@ -25,7 +25,7 @@ const CONTACT_CHECK: Duration = Duration::from_millis(50);
 
 /// Limits of reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ReadLimits {
     /// A replica that was out of contact with the leader for longer serves no secrets.
     pub max_staleness: Duration,
     /// How long a call waits until this replica has applied what the call needs.
@@ -36,7 +36,7 @@ pub struct Limits {
     pub version: &'static str,
 }
 
-impl Default for Limits {
+impl Default for ReadLimits {
     fn default() -> Self {
         Self {
             max_staleness: Duration::from_secs(300),
@@ -50,12 +50,12 @@ impl Default for Limits {
 /// The state that this replica has applied.
 pub(crate) struct ReplicaState {
     pub(crate) view: Arc<dyn StateView>,
-    pub(crate) limits: Limits,
+    pub(crate) limits: ReadLimits,
     read_index: Arc<ReadIndexBarrier>,
 }
 
 impl ReplicaState {
-    pub(crate) fn new(view: Arc<dyn StateView>, limits: Limits) -> Self {
+    pub(crate) fn new(view: Arc<dyn StateView>, limits: ReadLimits) -> Self {
         Self {
             read_index: ReadIndexBarrier::new(Arc::clone(&view)),
             view,
@@ -154,8 +154,8 @@ impl ReplicaState {
     pub(crate) fn check_staleness(&self) -> Result<Duration, Error> {
         let staleness = self.view.staleness();
         match admit(Position(0), staleness, None, self.limits.max_staleness) {
-            Admission::Refuse(unfit) => Err(unfit.into()),
-            Admission::Serve | Admission::WaitFor(_) => Ok(staleness.unwrap_or_default()),
+            ReadDecision::Refuse(unfit) => Err(unfit.into()),
+            ReadDecision::Serve | ReadDecision::WaitFor(_) => Ok(staleness.unwrap_or_default()),
         }
     }
 
@@ -166,9 +166,9 @@ impl ReplicaState {
         let applied = self.latest().meta.position;
         let seen = (!planted(Bug::NoFence)).then_some(min_position);
         match admit(applied, self.view.staleness(), seen, max) {
-            Admission::Serve => Ok(()),
-            Admission::Refuse(unfit) => Err(unfit.into()),
-            Admission::WaitFor(position) => {
+            ReadDecision::Serve => Ok(()),
+            ReadDecision::Refuse(unfit) => Err(unfit.into()),
+            ReadDecision::WaitFor(position) => {
                 self.reach(position).await?;
                 self.check_staleness().map(drop)
             }

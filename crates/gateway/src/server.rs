@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use evermint_core::network::Network;
+use evermint_core::network::IpNetwork;
 use evermint_proto::v1::audit_server::AuditServer;
 use evermint_proto::v1::clients_server::ClientsServer;
 use evermint_proto::v1::cluster_server::ClusterServer;
@@ -17,7 +17,7 @@ use evermint_proto::v1::ready::bundles_server::BundlesServer;
 use evermint_proto::v1::refreshes_server::RefreshesServer;
 use evermint_proto::v1::sandbox_tokens_server::SandboxTokensServer;
 use evermint_proto::v1::sandboxes_server::SandboxesServer;
-use evermint_tls::{ClientAuth, ConnectionLimiter, Files, Material, ServerConfigs};
+use evermint_tls::{ClientAuth, ConnectionLimiter, Files, ParsedFiles, ServerConfigs};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -30,7 +30,7 @@ use crate::api::http;
 use crate::auth::authenticate::{AdminToken, AuthMethods, Authenticator};
 use crate::auth::identity_token::Issuers;
 use crate::auth::login_throttle::LoginThrottle;
-use crate::auth::oidc::{Oidc, Verifier};
+use crate::auth::oidc::{Oidc, OidcVerifier};
 use crate::auth::roles::RoleRule;
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
@@ -38,7 +38,7 @@ use crate::local::LocalApi;
 use crate::names;
 use crate::operations::Operations;
 use crate::ports::Ports;
-use crate::replica_state::{Limits, ReplicaState};
+use crate::replica_state::{ReadLimits, ReplicaState};
 use crate::transport::anonymous::AnonymousRequests;
 use crate::transport::connections;
 use crate::transport::denied_calls::DeniedCalls;
@@ -53,7 +53,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 pub struct Config {
     /// Limits of reads.
-    pub limits: Limits,
+    pub limits: ReadLimits,
     /// Limits of clients.
     pub bounds: Bounds,
     /// The admin token. Without this, `oidc` and `certificates`, every client may call everything.
@@ -65,7 +65,7 @@ pub struct Config {
     /// Certificate and key for TLS; without them the server accepts plain HTTP/2.
     pub tls: Option<TlsFiles>,
     /// Networks of load balancers. Their connections begin with a header of the PROXY protocol, which names the client.
-    pub balancers: Vec<Network>,
+    pub balancers: Vec<IpNetwork>,
     /// Answers calls of this process.
     pub local: LocalApi,
 }
@@ -123,7 +123,7 @@ pub async fn serve(
     let replica = Arc::new(ReplicaState::new(Arc::clone(&ports.view), config.limits));
     let oidc = config
         .oidc
-        .map(|oidc| Arc::new(Verifier::new(oidc, Arc::clone(&ports.web))));
+        .map(|oidc| Arc::new(OidcVerifier::new(oidc, Arc::clone(&ports.web))));
     let middleware = Arc::new(Middleware {
         authenticator: Authenticator {
             methods: AuthMethods {
@@ -243,7 +243,7 @@ fn follow(files: &TlsFiles, clients: Option<&ClientCertificates>) -> Result<Serv
     let material = files.read()?;
     let (tell, configs) = watch::channel(Arc::new(tls_config(&material)?));
     tokio::spawn(async move {
-        let take = |material: &Material| match tls_config(material) {
+        let take = |material: &ParsedFiles| match tls_config(material) {
             Ok(config) => {
                 tell.send_replace(Arc::new(config));
             }
@@ -259,7 +259,7 @@ fn follow(files: &TlsFiles, clients: Option<&ClientCertificates>) -> Result<Serv
     Ok(configs)
 }
 
-fn tls_config(material: &Material) -> Result<rustls::ServerConfig, evermint_tls::Error> {
+fn tls_config(material: &ParsedFiles) -> Result<rustls::ServerConfig, evermint_tls::Error> {
     // Sandboxes have no certificates.
     let clients = match &material.roots {
         Some(roots) => ClientAuth::Optional(Arc::clone(roots)),

@@ -29,7 +29,7 @@ use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 use evermint_core::time::UnixMs;
-use evermint_protocol::voters::Health;
+use evermint_protocol::voters::VoterHealth;
 use evermint_seal::{Context, Kek, Keyring, generate_data_key};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
@@ -39,8 +39,8 @@ use tokio_stream::wrappers::BroadcastStream;
 use uuid::Uuid;
 
 use crate::ports::{
-    BackupPieces, ClusterControl, ControlError, Peer, Ports, RaftStatus, RefreshPolicy, Role,
-    StoredResponses, Web,
+    BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, Ports, RaftStatus,
+    RefreshPolicy, StoredResponses, Web,
 };
 
 /// The cluster clock when a [`FakeCluster`] starts.
@@ -533,7 +533,7 @@ impl ClusterControl for FakeCluster {
     fn status(&self) -> RaftStatus {
         let (replica, session) = self.identity();
         let applied = self.state().meta.position.0;
-        let own = Peer {
+        let own = MemberStatus {
             session: Some(session),
             lag: Some(0),
             last_heard: Some(Duration::ZERO),
@@ -541,12 +541,12 @@ impl ClusterControl for FakeCluster {
             erased: Some(self.state().meta.destroyed),
             keks: self.0.keyring.kek_names(),
             clock_ahead_ms: Some(0),
-            health: Some(Health::Stable),
+            health: Some(VoterHealth::Stable),
             last_backup: None,
             backup_problem: String::new(),
         };
         RaftStatus {
-            role: Role::Leader,
+            role: MemberRole::Leader,
             term: 3,
             leader: Some(replica),
             voters: BTreeSet::from([replica]),

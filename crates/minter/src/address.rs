@@ -3,13 +3,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use evermint_core::network::Network;
+use evermint_core::network::IpNetwork;
 
 /// Addresses that are allowed in addition to public ones.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct AddressRules {
     pub(crate) loopback: bool,
-    pub(crate) networks: Vec<Network>,
+    pub(crate) networks: Vec<IpNetwork>,
 }
 
 impl AddressRules {
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_allowed_is_reached_and_no_more() {
+    fn only_allowed_addresses_are_reached() {
         let loopback = AddressRules {
             loopback: true,
             networks: vec![],
@@ -192,10 +192,10 @@ mod tests {
 
     #[test]
     fn a_network_of_everything_contains_everything_of_its_family() {
-        let all: Network = "0.0.0.0/0".parse().unwrap();
+        let all: IpNetwork = "0.0.0.0/0".parse().unwrap();
         assert!(all.contains("1.2.3.4".parse().unwrap()));
         assert!(!all.contains("::1".parse().unwrap()));
-        let one: Network = "1.2.3.4/32".parse().unwrap();
+        let one: IpNetwork = "1.2.3.4/32".parse().unwrap();
         assert!(one.contains("1.2.3.4".parse().unwrap()));
         assert!(!one.contains("1.2.3.5".parse().unwrap()));
     }

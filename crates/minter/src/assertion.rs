@@ -28,12 +28,12 @@ pub(crate) const ALGORITHMS: &[&str] = &[
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
 ];
 
-pub(crate) struct Signer {
+pub(crate) struct AssertionSigner {
     key: EncodingKey,
     header: Header,
 }
 
-impl Signer {
+impl AssertionSigner {
     /// Parses a private key and selects the algorithm that matches its type.
     ///
     /// # Errors
@@ -119,7 +119,7 @@ impl Signer {
     /// If signing fails.
     pub(crate) fn sign(
         &self,
-        claims: &Claims<'_>,
+        claims: &AssertionClaims<'_>,
         field: &str,
     ) -> Result<Zeroizing<String>, Failure> {
         jsonwebtoken::encode(&self.header, claims, &self.key)
@@ -176,9 +176,8 @@ fn public_key(pem: &str) -> Option<Vec<u8>> {
     Some(public.as_ref().to_vec())
 }
 
-/// The claims of an assertion.
 #[derive(Debug, Default, Serialize)]
-pub(crate) struct Claims<'a> {
+pub(crate) struct AssertionClaims<'a> {
     pub(crate) iss: &'a str,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) sub: Option<&'a str>,
@@ -195,16 +194,16 @@ pub(crate) struct Claims<'a> {
     pub(crate) more: Map<String, Value>,
 }
 
-impl Claims<'_> {
-    /// Claims with a new id, valid for `life` from shortly before `now`.
-    pub(crate) fn dated(now: SystemTime, life: Duration) -> Self {
+impl AssertionClaims<'_> {
+    /// Claims with a new id, valid for `lifetime` from shortly before `now`.
+    pub(crate) fn dated(now: SystemTime, lifetime: Duration) -> Self {
         let since_epoch = now
             .duration_since(SystemTime::UNIX_EPOCH)
             .unwrap_or_default();
         let iat = since_epoch.saturating_sub(BACKDATE).as_secs();
         Self {
             iat,
-            exp: iat + life.as_secs(),
+            exp: iat + lifetime.as_secs(),
             jti: Uuid::new_v4().to_string(),
             ..Self::default()
         }
@@ -239,12 +238,19 @@ mod tests {
             (&rcgen::PKCS_ED25519, Algorithm::EdDSA, "EdDSA", "PS256"),
         ] {
             let pem = pem(kind);
-            let signer = Signer::new(&pem.replace('\n', "\\n")).unwrap();
+            let signer = AssertionSigner::new(&pem.replace('\n', "\\n")).unwrap();
             assert_eq!(signer.header.alg, default);
             assert!(signer.algorithm(other).is_ok());
-            let problem = Signer::new(&pem).unwrap().algorithm(unfit).err().unwrap();
+            let problem = AssertionSigner::new(&pem)
+                .unwrap()
+                .algorithm(unfit)
+                .err()
+                .unwrap();
             assert!(problem.contains(unfit), "{problem}");
-            assert_eq!(Signer::rsa(&pem).is_ok(), default == Algorithm::RS256);
+            assert_eq!(
+                AssertionSigner::rsa(&pem).is_ok(),
+                default == Algorithm::RS256
+            );
         }
         for name in ALGORITHMS {
             assert!(name.parse::<Algorithm>().is_ok(), "{name}");
@@ -265,7 +271,7 @@ mod tests {
             ),
             ("-----BEGIN PRIVATE KEY-----", "not a supported private key"),
         ] {
-            let problem = Signer::new(pem).err().unwrap();
+            let problem = AssertionSigner::new(pem).err().unwrap();
             assert!(
                 problem.contains(why) && !problem.contains("hunter2"),
                 "{problem}"
@@ -281,8 +287,11 @@ mod tests {
             .self_signed(&key)
             .unwrap();
         let (mine, other) = (key.serialize_pem(), pem(&rcgen::PKCS_RSA_SHA256));
-        let with =
-            |key: &str, certificate: &str| Signer::new(key).unwrap().certificate(certificate, key);
+        let with = |key: &str, certificate: &str| {
+            AssertionSigner::new(key)
+                .unwrap()
+                .certificate(certificate, key)
+        };
         let signer = with(&mine, &certificate.pem()).unwrap();
         assert_eq!(signer.header.alg, Algorithm::PS256);
         let expected = URL_SAFE_NO_PAD.encode(digest(&SHA256, certificate.der()));

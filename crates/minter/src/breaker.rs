@@ -23,11 +23,11 @@ pub(crate) struct BreakerRules {
 #[derive(Debug)]
 pub(crate) struct Breaker {
     rules: BreakerRules,
-    state: State,
+    state: BreakerState,
 }
 
 #[derive(Debug)]
-enum State {
+enum BreakerState {
     Closed { failures: u32 },
     Open { until: Instant, pause: Duration },
     Probing { pause: Duration },
@@ -35,7 +35,7 @@ enum State {
 
 /// The role of an admitted request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Entry {
+pub(crate) enum AdmittedAs {
     /// A normal request.
     Plain,
     /// The request that tests whether the issuer has recovered.
@@ -46,7 +46,7 @@ impl Breaker {
     pub(crate) fn new(rules: BreakerRules) -> Self {
         Self {
             rules,
-            state: State::Closed { failures: 0 },
+            state: BreakerState::Closed { failures: 0 },
         }
     }
 
@@ -56,10 +56,10 @@ impl Breaker {
     /// The time to wait before the next check.
     pub(crate) fn peek(&self, now: Instant) -> Result<(), Duration> {
         match self.state {
-            State::Closed { .. } => Ok(()),
-            State::Open { until, .. } if until <= now => Ok(()),
-            State::Open { until, .. } => Err(until - now),
-            State::Probing { .. } => Err(PROBE_HINT),
+            BreakerState::Closed { .. } => Ok(()),
+            BreakerState::Open { until, .. } if until <= now => Ok(()),
+            BreakerState::Open { until, .. } => Err(until - now),
+            BreakerState::Probing { .. } => Err(PROBE_HINT),
         }
     }
 
@@ -67,26 +67,26 @@ impl Breaker {
     ///
     /// # Errors
     /// The time to wait before the next attempt.
-    pub(crate) fn enter(&mut self, now: Instant) -> Result<Entry, Duration> {
+    pub(crate) fn enter(&mut self, now: Instant) -> Result<AdmittedAs, Duration> {
         self.peek(now)?;
         match self.state {
-            State::Closed { .. } => Ok(Entry::Plain),
-            State::Open { pause, .. } | State::Probing { pause } => {
-                self.state = State::Probing { pause };
-                Ok(Entry::Probe)
+            BreakerState::Closed { .. } => Ok(AdmittedAs::Plain),
+            BreakerState::Open { pause, .. } | BreakerState::Probing { pause } => {
+                self.state = BreakerState::Probing { pause };
+                Ok(AdmittedAs::Probe)
             }
         }
     }
 
     /// Whether requests are blocked or tested.
     pub(crate) fn is_open(&self) -> bool {
-        !matches!(self.state, State::Closed { .. })
+        !matches!(self.state, BreakerState::Closed { .. })
     }
 
     /// The issuer answered a request. Returns whether that closed the breaker.
     pub(crate) fn succeeded(&mut self) -> bool {
         let was_open = self.is_open();
-        self.state = State::Closed { failures: 0 };
+        self.state = BreakerState::Closed { failures: 0 };
         was_open
     }
 
@@ -94,26 +94,26 @@ impl Breaker {
     /// opened.
     pub(crate) fn failed(&mut self, now: Instant) -> Option<Duration> {
         let pause = match &mut self.state {
-            State::Closed { failures } => {
+            BreakerState::Closed { failures } => {
                 *failures += 1;
                 if *failures < self.rules.failures {
                     return None;
                 }
                 self.rules.pause
             }
-            State::Probing { pause } => (*pause * 2).min(self.rules.pause_max),
+            BreakerState::Probing { pause } => (*pause * 2).min(self.rules.pause_max),
             // The request started before the breaker opened.
-            State::Open { .. } => return None,
+            BreakerState::Open { .. } => return None,
         };
         let until = now + pause;
-        self.state = State::Open { until, pause };
+        self.state = BreakerState::Open { until, pause };
         Some(pause)
     }
 
     /// A request ended without information about the issuer.
-    pub(crate) fn abandoned(&mut self, entry: Entry, now: Instant) {
-        if let (Entry::Probe, State::Probing { pause }) = (entry, &self.state) {
-            self.state = State::Open {
+    pub(crate) fn abandoned(&mut self, entry: AdmittedAs, now: Instant) {
+        if let (AdmittedAs::Probe, BreakerState::Probing { pause }) = (entry, &self.state) {
+            self.state = BreakerState::Open {
                 until: now,
                 pause: *pause,
             };
@@ -122,7 +122,7 @@ impl Breaker {
 
     /// Whether the breaker is in its initial state.
     pub(crate) fn is_quiet(&self) -> bool {
-        matches!(self.state, State::Closed { failures: 0 })
+        matches!(self.state, BreakerState::Closed { failures: 0 })
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
     fn opened(now: Instant) -> Breaker {
         let mut breaker = Breaker::new(RULES);
         for _ in 0..3 {
-            assert_eq!(breaker.enter(now), Ok(Entry::Plain));
+            assert_eq!(breaker.enter(now), Ok(AdmittedAs::Plain));
             breaker.failed(now);
         }
         breaker
@@ -169,10 +169,10 @@ mod tests {
         assert_eq!(breaker.enter(now + secs(1)), Err(secs(1)));
         let later = now + secs(2);
         assert_eq!(breaker.peek(later), Ok(()));
-        assert_eq!(breaker.enter(later), Ok(Entry::Probe));
+        assert_eq!(breaker.enter(later), Ok(AdmittedAs::Probe));
         assert_eq!(breaker.enter(later), Err(PROBE_HINT));
         breaker.succeeded();
-        assert_eq!(breaker.enter(later), Ok(Entry::Plain));
+        assert_eq!(breaker.enter(later), Ok(AdmittedAs::Plain));
     }
 
     #[tokio::test(start_paused = true)]
@@ -182,7 +182,7 @@ mod tests {
         for pause in [2, 4, 5, 5] {
             assert_eq!(breaker.enter(now), Err(secs(pause)));
             now += secs(pause);
-            assert_eq!(breaker.enter(now), Ok(Entry::Probe));
+            assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
             breaker.failed(now);
         }
     }
@@ -192,11 +192,11 @@ mod tests {
         let now = Instant::now();
         let mut breaker = opened(now);
         let now = now + secs(2);
-        assert_eq!(breaker.enter(now), Ok(Entry::Probe));
-        breaker.abandoned(Entry::Plain, now);
+        assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
+        breaker.abandoned(AdmittedAs::Plain, now);
         assert_eq!(breaker.enter(now), Err(PROBE_HINT));
-        breaker.abandoned(Entry::Probe, now);
-        assert_eq!(breaker.enter(now), Ok(Entry::Probe));
+        breaker.abandoned(AdmittedAs::Probe, now);
+        assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
     }
 
     #[tokio::test(start_paused = true)]
@@ -204,6 +204,6 @@ mod tests {
         let now = Instant::now();
         let mut breaker = opened(now);
         breaker.failed(now + secs(1));
-        assert_eq!(breaker.enter(now + secs(2)), Ok(Entry::Probe));
+        assert_eq!(breaker.enter(now + secs(2)), Ok(AdmittedAs::Probe));
     }
 }

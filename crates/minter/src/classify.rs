@@ -23,10 +23,10 @@ use crate::exchange::Proof;
 use crate::lifetime::{self, http_date};
 use crate::redact::{Redactor, bounded};
 use crate::remedy::{IssuerError, remedy};
-use crate::response::{Unusable, object, standard};
+use crate::response::{UnusableResponse, object, standard};
 use crate::skew::Skew;
 use crate::strategy::refresher;
-use crate::transport::{Answer, NoAnswer};
+use crate::transport::{IssuerResponse, NoAnswer};
 
 /// Classifies the failures of one mint.
 #[derive(Debug)]
@@ -55,22 +55,22 @@ impl ErrorClassifier<'_> {
     }
 
     /// There was a response without a token.
-    pub(crate) fn answer(&self, answer: &Answer, why: Unusable) -> Failure {
+    pub(crate) fn answer(&self, answer: &IssuerResponse, why: UnusableResponse) -> Failure {
         self.answer_meaning(answer, why, None)
     }
 
     /// Like [`answer`](Self::answer), with the meaning of the error code, if the configuration of the refresh has it.
     pub(crate) fn answer_meaning(
         &self,
-        answer: &Answer,
-        why: Unusable,
+        answer: &IssuerResponse,
+        why: UnusableResponse,
         meaning: Option<FailureClass>,
     ) -> Failure {
         let status = answer.status.as_u16();
         let body = ErrorBody::of(answer);
         let known = self.known(answer, &body);
         let mut class = match (status, why) {
-            (200..=299, Unusable::Problem(_)) => {
+            (200..=299, UnusableResponse::Problem(_)) => {
                 self.dead_grant(&body.error).unwrap_or_else(|| self.lost())
             }
             (200..=499, _) if let Some(meaning) = meaning => meaning,
@@ -115,19 +115,19 @@ impl ErrorClassifier<'_> {
                 "token endpoint redirects to {} (HTTP {status})",
                 target(&answer.headers)
             ),
-            (_, Unusable::Problem(problem)) => format!("HTTP {status} with {problem}"),
+            (_, UnusableResponse::Problem(problem)) => format!("HTTP {status} with {problem}"),
             _ => body.line(status),
         };
         self.failure(class, &cause, &hint, pause(answer))
     }
 
     /// The issuer's error code; empty if there is none.
-    pub(crate) fn code(&self, answer: &Answer) -> String {
+    pub(crate) fn code(&self, answer: &IssuerResponse) -> String {
         ErrorBody::of(answer).error.code
     }
 
     /// Whether the issuer rejects the client itself, independent of the grant.
-    pub(crate) fn refuses_client(&self, answer: &Answer) -> bool {
+    pub(crate) fn refuses_client(&self, answer: &IssuerResponse) -> bool {
         let is_refusal = matches!(answer.status.as_u16(), 400 | 401 | 403);
         let code = self.code(answer);
         is_refusal
@@ -138,7 +138,11 @@ impl ErrorClassifier<'_> {
     }
 
     /// Errors of issuers that do not follow OAuth, with their remedies.
-    fn known(&self, answer: &Answer, body: &ErrorBody) -> Option<(FailureClass, &'static str)> {
+    fn known(
+        &self,
+        answer: &IssuerResponse,
+        body: &ErrorBody,
+    ) -> Option<(FailureClass, &'static str)> {
         match self.strategy {
             Strategy::GitHubAppInstallation => github::verdict(answer, &body.error.description),
             _ => aws::verdict(&body.error.code, refresher(self.strategy).grant().refused),
@@ -274,7 +278,7 @@ struct ErrorBody {
 }
 
 impl ErrorBody {
-    fn of(answer: &Answer) -> Self {
+    fn of(answer: &IssuerResponse) -> Self {
         let body = answer.body.as_ref().map_or(&[][..], |body| &body[..]);
         if let Some(body) = aws::parse_body(body) {
             return body;
@@ -363,12 +367,12 @@ impl ErrorBody {
     }
 }
 
-type Object = serde_json::Map<String, Value>;
+type ErrorObject = serde_json::Map<String, Value>;
 
 /// The fields of a JSON object or a form, in the standard spelling; none if the body is neither.
-fn parse(body: &[u8]) -> Object {
+fn parse(body: &[u8]) -> ErrorObject {
     let mut parser = serde_json::Deserializer::from_slice(object(body));
-    match Object::deserialize(&mut parser) {
+    match ErrorObject::deserialize(&mut parser) {
         Ok(fields) => standardized(&fields),
         Err(_) => url::form_urlencoded::parse(body)
             .map(|(name, value)| (standard(&name), Value::from(value)))
@@ -376,7 +380,7 @@ fn parse(body: &[u8]) -> Object {
     }
 }
 
-fn standardized(fields: &Object) -> Object {
+fn standardized(fields: &ErrorObject) -> ErrorObject {
     let fields = fields.iter();
     fields
         .map(|(name, value)| (standard(name), value.clone()))
@@ -384,7 +388,7 @@ fn standardized(fields: &Object) -> Object {
 }
 
 /// The first of these fields with a text.
-fn first(names: &[&str], of: &Object) -> String {
+fn first(names: &[&str], of: &ErrorObject) -> String {
     let found = names.iter().map(|name| text(of.get(*name)));
     found
         .into_iter()
@@ -412,7 +416,7 @@ fn numbers_after(prefix: &str, text: &str) -> Vec<u64> {
 
 /// Whether the response is HTML: Google throttles with an HTML page
 /// (google-oauth-java-client issue 57).
-fn is_html(answer: &Answer) -> bool {
+fn is_html(answer: &IssuerResponse) -> bool {
     let by_type = header(&answer.headers, CONTENT_TYPE)
         .to_ascii_lowercase()
         .contains("text/html");
@@ -432,7 +436,7 @@ fn target(headers: &HeaderMap) -> String {
 
 /// Parses `Retry-After`, in seconds or as a date
 /// ([RFC 9110 §10.2.3](https://www.rfc-editor.org/rfc/rfc9110#section-10.2.3)).
-fn pause(answer: &Answer) -> Option<Duration> {
+fn pause(answer: &IssuerResponse) -> Option<Duration> {
     let text = header(&answer.headers, RETRY_AFTER).trim();
     if let Ok(seconds) = text.parse::<f64>() {
         let seconds = seconds.clamp(0.0, RETRY_AFTER_MAX_MS as f64 / 1_000.0);
@@ -448,7 +452,7 @@ fn pause(answer: &Answer) -> Option<Duration> {
 
 /// The time until the issuer's rate limit is reset, if it is used up. GitHub and others send these headers without
 /// `Retry-After`.
-fn rate_limit_reset(answer: &Answer, now: SystemTime) -> Option<Duration> {
+fn rate_limit_reset(answer: &IssuerResponse, now: SystemTime) -> Option<Duration> {
     let headers = ["x-ratelimit", "x-rate-limit", "ratelimit"];
     let text = |prefix: &str, end: &str| {
         let value = answer.headers.get(format!("{prefix}-{end}"))?;

@@ -68,7 +68,7 @@ impl CommandLine {
 }
 
 /// The result of a command.
-pub(crate) struct Printed {
+pub(crate) struct CommandOutput {
     pub(crate) status: ExitStatus,
     /// Standard output; `None` if it was longer than [`OUTPUT_MAX`].
     pub(crate) output: Option<Zeroizing<Vec<u8>>>,
@@ -90,7 +90,7 @@ pub(crate) enum NotRun {
 pub(crate) async fn run(
     line: &CommandLine,
     deadline: &dyn MintDeadline,
-) -> Result<Printed, NotRun> {
+) -> Result<CommandOutput, NotRun> {
     if deadline.passed() {
         return Err(NotRun::TooLate);
     }
@@ -111,7 +111,7 @@ pub(crate) async fn run(
         .map_err(NotRun::Unstarted)?;
     let (output, complaints) = (child.stdout.take(), child.stderr.take());
     // The process id stays valid until the exit status is collected.
-    let group = Group::of(&child);
+    let group = ProcessGroup::of(&child);
     let reading = async {
         tokio::join!(
             bounded(output, OUTPUT_MAX),
@@ -130,7 +130,7 @@ pub(crate) async fn run(
     let output = output.map_err(NotRun::Broken)?;
     let complaints = complaints.map_err(NotRun::Broken)?.0;
     let text = String::from_utf8_lossy(&complaints);
-    Ok(Printed {
+    Ok(CommandOutput {
         status,
         output: (!output.1).then_some(output.0),
         complaint: text
@@ -142,9 +142,9 @@ pub(crate) async fn run(
 }
 
 /// Kills the rest of a command's process group when it is dropped.
-struct Group(Option<Pid>);
+struct ProcessGroup(Option<Pid>);
 
-impl Group {
+impl ProcessGroup {
     fn of(child: &Child) -> Self {
         let id = child.id().and_then(|id| i32::try_from(id).ok());
         Self(id.and_then(Pid::from_raw))
@@ -156,7 +156,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         if let Some(group) = self.0 {
             // The group may have ended.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::network::Network;
+use evermint_core::network::IpNetwork;
 use evermint_core::proxy::Proxies;
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct Config {
     /// `evermint dev`.
     pub allow_loopback: bool,
     /// Private networks with issuers, such as `10.20.0.0/16`.
-    pub allow_networks: Vec<Network>,
+    pub allow_networks: Vec<IpNetwork>,
     /// Token endpoints that are allowed in addition to those in profiles: hosts
     /// (`login.example.com`, `*.example.com`, `idp.example.com:8443`) or URL prefixes
     /// (`https://idp.example.com/realms/prod/`).

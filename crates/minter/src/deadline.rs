@@ -214,12 +214,12 @@ mod tests {
     use std::sync::Mutex;
 
     /// Passes at a virtual time, or when a test sets it.
-    struct TestFence {
+    struct TestDeadline {
         end: Instant,
         passed: Mutex<bool>,
     }
 
-    impl TestFence {
+    impl TestDeadline {
         fn new(in_ms: u64) -> Arc<Self> {
             Arc::new(Self {
                 end: Instant::now() + Duration::from_millis(in_ms),
@@ -228,7 +228,7 @@ mod tests {
         }
     }
 
-    impl MintDeadline for TestFence {
+    impl MintDeadline for TestDeadline {
         fn passed(&self) -> bool {
             *self.passed.lock().unwrap() || Instant::now() >= self.end
         }
@@ -239,7 +239,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_is_dropped_at_the_deadline() {
-        let deadline = TestFence::new(5_000);
+        let deadline = TestDeadline::new(5_000);
         let began = Instant::now();
         let held = Arc::new(());
         let work = {
@@ -258,15 +258,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn work_that_is_ready_is_not_polled_after_the_deadline() {
-        let deadline = TestFence::new(5_000);
+        let deadline = TestDeadline::new(5_000);
         *deadline.passed.lock().unwrap() = true;
-        let done = within_deadline(&*deadline, async { panic!("polled behind the fence") });
+        let done = within_deadline(&*deadline, async { panic!("polled after the deadline") });
         assert_eq!(done.await, None::<()>);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_fence_that_passes_by_another_clock_is_noticed_soon() {
-        let deadline = TestFence::new(3_600_000);
+    async fn a_deadline_that_passes_by_another_clock_is_noticed_soon() {
+        let deadline = TestDeadline::new(3_600_000);
         let began = Instant::now();
         let watcher = Arc::clone(&deadline);
         tokio::spawn(async move {
@@ -281,7 +281,7 @@ mod tests {
 
     #[tokio::test]
     async fn work_that_ends_in_time_gives_its_output() {
-        let deadline = TestFence::new(5_000);
+        let deadline = TestDeadline::new(5_000);
         assert_eq!(within_deadline(&*deadline, async { 7 }).await, Some(7));
     }
 
@@ -293,7 +293,7 @@ mod tests {
     #[tokio::test]
     async fn a_body_gives_its_bytes_once_and_takes_the_right() {
         let right = Arc::new(SendRight::default());
-        let deadline = TestFence::new(5_000);
+        let deadline = TestDeadline::new(5_000);
         let mut body = DeadlineBody::new("x=1".into(), deadline, Arc::clone(&right));
         assert_eq!(http_body::Body::size_hint(&body).exact(), Some(3));
         assert!(matches!(pull(&mut body), Poll::Ready(Some(Ok(_)))));
@@ -302,9 +302,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_body_behind_the_fence_gives_nothing_and_leaves_the_right() {
+    async fn a_body_after_the_deadline_gives_nothing_and_leaves_the_right() {
         let right = Arc::new(SendRight::default());
-        let deadline = TestFence::new(5_000);
+        let deadline = TestDeadline::new(5_000);
         *deadline.passed.lock().unwrap() = true;
         let mut body = DeadlineBody::new("x=1".into(), deadline, Arc::clone(&right));
         assert!(matches!(
@@ -317,7 +317,8 @@ mod tests {
     #[tokio::test]
     async fn a_body_whose_request_was_given_up_gives_nothing() {
         let right = Arc::new(SendRight::default());
-        let mut body = DeadlineBody::new("x=1".into(), TestFence::new(5_000), Arc::clone(&right));
+        let mut body =
+            DeadlineBody::new("x=1".into(), TestDeadline::new(5_000), Arc::clone(&right));
         drop(RevokeOnDrop(Arc::clone(&right)));
         assert!(matches!(
             pull(&mut body),

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use url::Url;
 
-use crate::web::Web;
+use crate::web::WebClient;
 
 /// The metadata of a server that needs tokens ([RFC 9728 §2](https://www.rfc-editor.org/rfc/rfc9728#section-2)).
 #[derive(Deserialize)]
@@ -20,7 +20,7 @@ struct Resource {
 
 /// The metadata of an issuer ([RFC 8414 §2](https://www.rfc-editor.org/rfc/rfc8414#section-2)).
 #[derive(Clone, Debug, Deserialize)]
-pub struct Issuer {
+pub struct IssuerMetadata {
     /// The page where users log in.
     pub authorization_endpoint: String,
     /// The URL for token requests.
@@ -57,12 +57,12 @@ pub struct RegisteredClient {
     pub client_secret: Option<String>,
 }
 
-impl Web {
+impl WebClient {
     /// Finds the issuer of the tokens for `server`. A server without metadata may be the issuer itself.
     ///
     /// # Errors
     /// The problem in one sentence.
-    pub async fn issuer_of(&self, server: &Url) -> Result<Issuer, String> {
+    pub async fn issuer_of(&self, server: &Url) -> Result<IssuerMetadata, String> {
         let mut resource = None;
         for url in well_known(server, "oauth-protected-resource") {
             if let Ok(body) = self.get(&url).await
@@ -92,7 +92,7 @@ impl Web {
         for page in &pages {
             let body = self.get(page).await;
             let found = body.and_then(|body| {
-                let parsed = serde_json::from_slice::<Issuer>(&body);
+                let parsed = serde_json::from_slice::<IssuerMetadata>(&body);
                 parsed.map_err(|e| format!("{page} is not the metadata of an issuer: {e}"))
             });
             match found {
@@ -102,7 +102,7 @@ impl Web {
                     if found.scopes_supported.contains(&offline) && !scopes.contains(&offline) {
                         scopes.push(offline);
                     }
-                    return Ok(Issuer { scopes, ..found });
+                    return Ok(IssuerMetadata { scopes, ..found });
                 }
                 Err(error) => problem = error,
             }
@@ -116,11 +116,11 @@ impl Web {
     ///
     /// # Errors
     /// The problem in one sentence.
-    pub async fn openid_provider(&self, issuer: &str) -> Result<Issuer, String> {
+    pub async fn openid_provider(&self, issuer: &str) -> Result<IssuerMetadata, String> {
         let issuer = issuer.trim_end_matches('/');
         let page = format!("{issuer}/.well-known/openid-configuration");
         let body = self.get(&page).await?;
-        let mut found: Issuer = serde_json::from_slice(&body)
+        let mut found: IssuerMetadata = serde_json::from_slice(&body)
             .map_err(|e| format!("{page} is not the metadata of an issuer: {e}"))?;
         let known = std::mem::take(&mut found.scopes_supported);
         let known = known.into_iter().filter(|s| CLAIMS.contains(&s.as_str()));

@@ -21,7 +21,7 @@ pub struct EndpointRefused(pub(crate) String);
 
 /// A URL that passed the checks.
 #[derive(Clone, Debug)]
-pub(crate) struct Endpoint {
+pub(crate) struct CheckedEndpoint {
     pub(crate) url: Url,
     /// Host and port, for rate limits and error messages.
     pub(crate) authority: String,
@@ -74,7 +74,7 @@ impl EndpointRules {
     }
 
     /// The endpoint to connect to: the given one, or its override.
-    pub(crate) fn resolve_override(&self, text: &str) -> Result<Endpoint, EndpointRefused> {
+    pub(crate) fn resolve_override(&self, text: &str) -> Result<CheckedEndpoint, EndpointRefused> {
         let mut endpoint = self.check(text)?;
         if let Some(by) = self
             .endpoint_overrides
@@ -92,7 +92,7 @@ impl EndpointRules {
 
     /// Parses and checks a token endpoint. The addresses of host names are checked when they are
     /// resolved.
-    pub(crate) fn check(&self, text: &str) -> Result<Endpoint, EndpointRefused> {
+    pub(crate) fn check(&self, text: &str) -> Result<CheckedEndpoint, EndpointRefused> {
         let refuse = |why: String| Err(EndpointRefused(why));
         if text.len() > URL_MAX {
             return refuse(format!("is longer than {URL_MAX} bytes"));
@@ -139,7 +139,7 @@ impl EndpointRules {
             Some(port) => format!("{host}:{port}"),
             None => host.to_string(),
         };
-        Ok(Endpoint { url, authority })
+        Ok(CheckedEndpoint { url, authority })
     }
 }
 
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stand_in_is_asked_instead_where_loopback_is_allowed() {
+    fn an_override_is_asked_instead_where_loopback_is_allowed() {
         let way = |loopback| {
             let rules = EndpointRules::new(&Config {
                 allow_loopback: loopback,

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stand_in_answers_for_its_endpoint_alone_and_is_on_loopback() {
+    fn an_override_answers_for_its_endpoint_alone_and_is_on_loopback() {
         let text = "https://idp.example/token=http://127.0.0.1:9400/token";
         let endpoint_override: EndpointOverride = text.parse().unwrap();
         assert_eq!(endpoint_override.to_string(), text);

@@ -9,12 +9,12 @@ use http::{HeaderMap, HeaderValue};
 
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
-use crate::form::Form;
+use crate::form::EncodedForm;
 use crate::redact::Redactor;
-use crate::response::{self, ACCESS_TOKEN, Places, Tokens, Unusable};
+use crate::response::{self, ACCESS_TOKEN, Places, Tokens, UnusableResponse};
 use crate::skew::Skew;
 use crate::strategy::client;
-use crate::transport::{Answer, Outgoing};
+use crate::transport::{IssuerRequest, IssuerResponse};
 
 /// The grant type of [RFC 8693 §2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.1).
 pub(crate) const TOKEN_EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-exchange";
@@ -23,15 +23,15 @@ pub(crate) const TOKEN_EXCHANGE: &str = "urn:ietf:params:oauth:grant-type:token-
 pub(crate) const JWT_BEARER: &str = "urn:ietf:params:oauth:grant-type:jwt-bearer";
 
 /// A token request.
-pub(crate) struct Request {
+pub(crate) struct ExchangeRequest {
     pub(crate) url: String,
     /// The body, without client authentication.
-    pub(crate) form: Form,
+    pub(crate) form: EncodedForm,
     /// The client authentication.
-    pub(crate) client: Client,
+    pub(crate) client: RequestAuth,
     /// The second client secret, for a retry if the issuer rejects the first one. Two secrets are valid
     /// while one replaces the other.
-    pub(crate) other_client: Option<Client>,
+    pub(crate) other_client: Option<RequestAuth>,
     /// Contains every secret of the request.
     pub(crate) redactor: Redactor,
     /// The places of the tokens in the response.
@@ -44,12 +44,12 @@ pub(crate) struct Request {
     pub(crate) headers: HeaderMap,
 }
 
-impl Default for Request {
+impl Default for ExchangeRequest {
     fn default() -> Self {
         Self {
             url: String::new(),
-            form: Form::default(),
-            client: Client::default(),
+            form: EncodedForm::default(),
+            client: RequestAuth::default(),
             other_client: None,
             redactor: Redactor::default(),
             places: ACCESS_TOKEN.into(),
@@ -62,9 +62,9 @@ impl Default for Request {
 
 /// Client authentication in a request.
 #[derive(Default)]
-pub(crate) struct Client {
+pub(crate) struct RequestAuth {
     /// Fields for the body.
-    pub(crate) form: Form,
+    pub(crate) form: EncodedForm,
     /// The `Authorization` header.
     pub(crate) authorization: Option<HeaderValue>,
 }
@@ -84,7 +84,7 @@ pub(crate) enum Proof {
 pub(crate) async fn exchange(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
-    request: Request,
+    request: ExchangeRequest,
 ) -> Result<Tokens, Failure> {
     let redactor = request.redactor.clone();
     let classifier = ErrorClassifier {
@@ -98,7 +98,7 @@ pub(crate) async fn exchange(
         Ok(tokens) => tokens,
         Err(why) => {
             let kept = match (&answer.body, why) {
-                (Some(body), Unusable::Problem(_)) if !body.is_empty() => {
+                (Some(body), UnusableResponse::Problem(_)) if !body.is_empty() => {
                     deadline.keep_response(Secret::new(body.to_vec())).await
                 }
                 _ => None,
@@ -130,14 +130,14 @@ pub(crate) async fn ask(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
     classifier: &ErrorClassifier<'_>,
-    request: Request,
-) -> Result<(Answer, bool), Failure> {
+    request: ExchangeRequest,
+) -> Result<(IssuerResponse, bool), Failure> {
     let url = request.url.as_str();
-    let outgoing = |client: Client| {
+    let outgoing = |client: RequestAuth| {
         let form = request.form.with(&client.form);
         let outgoing = match request.is_json {
-            true => Outgoing::json_bytes(url, form.into_json()),
-            false => Outgoing::form(url, form),
+            true => IssuerRequest::json_bytes(url, form.into_json()),
+            false => IssuerRequest::form(url, form),
         };
         let outgoing = outgoing.headers(&request.headers);
         match client.authorization {
@@ -162,8 +162,8 @@ pub(crate) async fn send(
     deadline: &Arc<dyn MintDeadline>,
     classifier: &ErrorClassifier<'_>,
     url: &str,
-    outgoing: Outgoing,
-) -> Result<Answer, Failure> {
+    outgoing: IssuerRequest,
+) -> Result<IssuerResponse, Failure> {
     let sent = setup.context.transport.send(deadline, outgoing).await;
     let answer = sent.map_err(|no| classifier.no_answer(no))?;
     if classifier.proof == Proof::Timestamped && answer.status.is_client_error() {

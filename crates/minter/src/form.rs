@@ -11,9 +11,9 @@ use zeroize::Zeroizing;
 /// A form encoded as `application/x-www-form-urlencoded`. Its memory is cleared on drop, also after
 /// conversion to bytes.
 #[derive(Default)]
-pub struct Form(Zeroizing<Vec<u8>>);
+pub struct EncodedForm(Zeroizing<Vec<u8>>);
 
-impl Form {
+impl EncodedForm {
     /// A form with the field `grant_type`.
     pub fn new(grant_type: &str) -> Self {
         let mut form = Self::default();
@@ -84,9 +84,9 @@ impl Form {
     }
 }
 
-impl std::fmt::Debug for Form {
+impl std::fmt::Debug for EncodedForm {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Form(…)")
+        f.write_str("EncodedForm(…)")
     }
 }
 
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn fields_are_encoded() {
-        let mut form = Form::new("client_credentials");
+        let mut form = EncodedForm::new("client_credentials");
         form.add("scope", "a b&c=d");
         form.add_some("none", None::<&str>);
         form.add("ü", "%+");
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_form_becomes_json() {
-        let mut form = Form::new("refresh_token");
+        let mut form = EncodedForm::new("refresh_token");
         form.add("refresh_token", "a\"b c");
         let expected = br#"{"grant_type":"refresh_token","refresh_token":"a\"b c"}"#;
         assert_eq!(&form.into_json()[..], expected);
@@ -129,7 +129,7 @@ mod tests {
 
     #[test]
     fn a_long_field_is_kept_whole() {
-        let mut form = Form::new("x");
+        let mut form = EncodedForm::new("x");
         form.add("a", "y".repeat(10_000));
         form.add("b", "z");
         let bytes = form.into_bytes();
@@ -147,8 +147,8 @@ mod tests {
 
     #[test]
     fn debug_shows_nothing() {
-        let mut form = Form::new("x");
+        let mut form = EncodedForm::new("x");
         form.add("client_secret", "hunter2");
-        assert_eq!(format!("{form:?}"), "Form(…)");
+        assert_eq!(format!("{form:?}"), "EncodedForm(…)");
     }
 }

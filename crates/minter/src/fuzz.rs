@@ -11,9 +11,9 @@ use zeroize::Zeroizing;
 use crate::classify::ErrorClassifier;
 use crate::exchange::Proof;
 use crate::redact::Redactor;
-use crate::response::{self, ACCESS_TOKEN, ID_TOKEN, Unusable};
+use crate::response::{self, ACCESS_TOKEN, ID_TOKEN, UnusableResponse};
 use crate::strategy::aws;
-use crate::transport::Answer;
+use crate::transport::IssuerResponse;
 
 /// A secret of the request, which no error may repeat.
 const SENT: &str = "hunter2-hunter2-hunter2";
@@ -31,14 +31,14 @@ const SEEDS: [&str; 8] = [
 ];
 
 /// Parses a response from fuzz input.
-fn answer(bytes: &[u8]) -> Option<Answer> {
+fn answer(bytes: &[u8]) -> Option<IssuerResponse> {
     let mut lines = bytes.splitn(3, |byte| *byte == b'\n');
     let status = StatusCode::from_bytes(lines.next()?).ok()?;
     let header = lines.next()?;
     let colon = header.iter().position(|byte| *byte == b':')?;
     let name = http::HeaderName::from_bytes(&header[..colon]).ok()?;
     let value = HeaderValue::from_bytes(header[colon + 1..].trim_ascii()).ok()?;
-    Some(Answer {
+    Some(IssuerResponse {
         status,
         headers: HeaderMap::from_iter([(name, value)]),
         body: Some(Zeroizing::new(lines.next()?.to_vec())),
@@ -74,7 +74,10 @@ fn fuzz_an_answer_gives_a_token_or_a_failure_that_repeats_no_secret() {
                     redactor: &redactor,
                     proof,
                 };
-                for why in [Unusable::Refusal, Unusable::Problem("no access_token")] {
+                for why in [
+                    UnusableResponse::Refusal,
+                    UnusableResponse::Problem("no access_token"),
+                ] {
                     let failure = classifier.answer(&answer, why);
                     for text in [&failure.cause, &failure.remedy] {
                         assert!(!text.contains("hunter2-hunt"), "{text}");

@@ -9,7 +9,7 @@ use evermint_core::time::{UnixMs, millis};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::breaker::{Breaker, BreakerRules, Entry};
+use crate::breaker::{AdmittedAs, Breaker, BreakerRules};
 use crate::config::Config;
 use crate::queue::UrgencyQueue;
 
@@ -19,12 +19,12 @@ const ISSUERS_MAX: usize = 1024;
 /// The limiters of all issuers, by host and port.
 #[derive(Debug)]
 pub(crate) struct IssuerLimiters {
-    limits: Limits,
+    limits: IssuerLimits,
     limiters: Mutex<HashMap<String, Arc<IssuerLimiter>>>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Limits {
+struct IssuerLimits {
     concurrency: u32,
     rate: RateLimit,
     breaker: BreakerRules,
@@ -33,7 +33,7 @@ struct Limits {
 impl IssuerLimiters {
     pub(crate) fn new(config: &Config) -> Self {
         Self {
-            limits: Limits {
+            limits: IssuerLimits {
                 concurrency: config.concurrency,
                 rate: RateLimit::new(config.requests_per_minute),
                 breaker: BreakerRules {
@@ -70,7 +70,7 @@ impl IssuerLimiters {
 }
 
 /// Longest wait for a slot before [`IssuerLimiter::admit`] looks at the circuit breaker again.
-const PATIENCE_MAX: Duration = Duration::from_secs(3600);
+const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// Limits the requests to one issuer.
 #[derive(Debug)]
@@ -94,7 +94,7 @@ pub(crate) enum LimitError {
 }
 
 impl IssuerLimiter {
-    fn new(issuer: &str, limits: Limits) -> Self {
+    fn new(issuer: &str, limits: IssuerLimits) -> Self {
         Self {
             issuer: issuer.to_owned(),
             queue: Arc::default(),
@@ -106,10 +106,10 @@ impl IssuerLimiter {
 
     /// Waits until a request is admitted, without a time limit. While the issuer does not answer, only the most urgent
     /// mint tests it, and the others wait.
-    pub(crate) async fn admit(self: Arc<Self>, needed_by: UnixMs) -> Permit {
+    pub(crate) async fn admit(self: Arc<Self>, needed_by: UnixMs) -> IssuerPermit {
         let _turn = self.queue.wait(needed_by).await;
         loop {
-            match Arc::clone(&self).enter(PATIENCE_MAX).await {
+            match Arc::clone(&self).enter(WAIT_MAX).await {
                 Ok(permit) => return permit,
                 Err(LimitError::Unavailable(wait) | LimitError::RateLimited(wait)) => {
                     sleep(wait).await;
@@ -124,12 +124,15 @@ impl IssuerLimiter {
         locked(&self.breaker).is_open()
     }
 
-    /// Waits until the request is admitted, at most for `patience`.
+    /// Waits until the request is admitted, at most for `max_wait`.
     ///
     /// # Errors
     /// [`LimitError`].
-    pub(crate) async fn enter(self: Arc<Self>, patience: Duration) -> Result<Permit, LimitError> {
-        let deadline = Instant::now() + patience;
+    pub(crate) async fn enter(
+        self: Arc<Self>,
+        max_wait: Duration,
+    ) -> Result<IssuerPermit, LimitError> {
+        let deadline = Instant::now() + max_wait;
         let peeked = locked(&self.breaker).peek(Instant::now());
         peeked.map_err(LimitError::Unavailable)?;
         let slot = timeout_at(deadline, Arc::clone(&self.slots).acquire_owned()).await;
@@ -145,7 +148,7 @@ impl IssuerLimiter {
         }
         let entered = locked(&self.breaker).enter(Instant::now());
         let entry = entered.map_err(LimitError::Unavailable)?;
-        Ok(Permit {
+        Ok(IssuerPermit {
             limiter: self,
             entry: Some(entry),
             _slot: slot,
@@ -159,14 +162,14 @@ impl IssuerLimiter {
 
 /// An admitted request. Frees its slot when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Permit {
+pub(crate) struct IssuerPermit {
     limiter: Arc<IssuerLimiter>,
     /// `None` after the result was reported.
-    entry: Option<Entry>,
+    entry: Option<AdmittedAs>,
     _slot: OwnedSemaphorePermit,
 }
 
-impl Permit {
+impl IssuerPermit {
     /// Whether it is for requests to this issuer.
     pub(crate) fn is_for(&self, limiter: &Arc<IssuerLimiter>) -> bool {
         Arc::ptr_eq(&self.limiter, limiter)
@@ -196,7 +199,7 @@ impl Permit {
     }
 }
 
-impl Drop for Permit {
+impl Drop for IssuerPermit {
     fn drop(&mut self) {
         if let Some(entry) = self.entry.take() {
             locked(&self.limiter.breaker).abandoned(entry, Instant::now());
@@ -226,11 +229,11 @@ impl RateLimit {
     /// Reserves the next slot and returns the time to wait for it.
     ///
     /// # Errors
-    /// The time to wait, if it is longer than `patience`. Then nothing is reserved.
-    fn reserve(&mut self, now: Instant, patience: Duration) -> Result<Duration, Duration> {
+    /// The time to wait, if it is longer than `max_wait`. Then nothing is reserved.
+    fn reserve(&mut self, now: Instant, max_wait: Duration) -> Result<Duration, Duration> {
         let slot = self.next.map_or(now, |next| next.max(now));
         let wait = (slot - now).saturating_sub(self.burst);
-        if wait > patience {
+        if wait > max_wait {
             return Err(wait);
         }
         self.next = Some(slot + self.interval);
@@ -254,7 +257,7 @@ mod tests {
         IssuerLimiters::new(&config)
     }
 
-    const PATIENT: Duration = Duration::from_secs(3600);
+    const LONG_WAIT: Duration = Duration::from_secs(3600);
 
     #[tokio::test(start_paused = true)]
     async fn no_more_than_the_limit_run_at_once_and_all_get_their_turn() {
@@ -262,7 +265,7 @@ mod tests {
         let (running, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let began = Instant::now();
         join_all((0..12).map(|_| async {
-            let pass = limiters.of("a").enter(PATIENT).await.unwrap();
+            let pass = limiters.of("a").enter(LONG_WAIT).await.unwrap();
             let now = running.fetch_add(1, Ordering::SeqCst) + 1;
             most.fetch_max(now, Ordering::SeqCst);
             sleep(Duration::from_secs(1)).await;
@@ -277,9 +280,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_issuer_does_not_delay_another() {
         let limiters = limiters(|c| c.concurrency = 1);
-        let _slow = limiters.of("slow").enter(PATIENT).await.unwrap();
+        let _slow = limiters.of("slow").enter(LONG_WAIT).await.unwrap();
         let began = Instant::now();
-        limiters.of("fast").enter(PATIENT).await.unwrap();
+        limiters.of("fast").enter(LONG_WAIT).await.unwrap();
         assert_eq!(began.elapsed(), Duration::ZERO);
     }
 
@@ -291,7 +294,7 @@ mod tests {
         });
         let began = Instant::now();
         for _ in 0..30 {
-            limiters.of("a").enter(PATIENT).await.unwrap().succeeded();
+            limiters.of("a").enter(LONG_WAIT).await.unwrap().succeeded();
         }
         // Ten requests at once, then ten per second.
         assert_eq!(began.elapsed().as_millis() / 100, 20);
@@ -300,7 +303,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slot_beyond_the_tickets_end_is_not_waited_for() {
         let limiters = limiters(|c| c.requests_per_minute = 1);
-        limiters.of("a").enter(PATIENT).await.unwrap().succeeded();
+        limiters.of("a").enter(LONG_WAIT).await.unwrap().succeeded();
         let began = Instant::now();
         let shut = limiters
             .of("a")
@@ -317,7 +320,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_turn_that_does_not_come_is_not_waited_for_any_longer() {
         let limiters = limiters(|c| c.concurrency = 1);
-        let _slow = limiters.of("a").enter(PATIENT).await.unwrap();
+        let _slow = limiters.of("a").enter(LONG_WAIT).await.unwrap();
         let began = Instant::now();
         let shut = limiters.of("a").enter(Duration::from_secs(5)).await;
         assert_eq!(shut.unwrap_err(), LimitError::Busy);
@@ -328,22 +331,22 @@ mod tests {
     async fn an_issuer_that_is_down_is_left_alone_and_then_probed() {
         let limiters = limiters(|c| c.breaker_failures = 2);
         for _ in 0..2 {
-            limiters.of("a").enter(PATIENT).await.unwrap().failed();
+            limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
         }
-        let shut = limiters.of("a").enter(PATIENT).await.unwrap_err();
+        let shut = limiters.of("a").enter(LONG_WAIT).await.unwrap_err();
         assert_eq!(shut, LimitError::Unavailable(Duration::from_secs(2)));
         sleep(Duration::from_secs(2)).await;
-        let probe = limiters.of("a").enter(PATIENT).await.unwrap();
-        assert!(limiters.of("a").enter(PATIENT).await.is_err());
+        let probe = limiters.of("a").enter(LONG_WAIT).await.unwrap();
+        assert!(limiters.of("a").enter(LONG_WAIT).await.is_err());
         drop(probe);
-        limiters.of("a").enter(PATIENT).await.unwrap().succeeded();
-        limiters.of("a").enter(PATIENT).await.unwrap();
+        limiters.of("a").enter(LONG_WAIT).await.unwrap().succeeded();
+        limiters.of("a").enter(LONG_WAIT).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_mint_tests_an_issuer_that_is_down_and_the_others_follow_when_it_is_back() {
         let limiters = limiters(|c| c.breaker_failures = 1);
-        limiters.of("a").enter(PATIENT).await.unwrap().failed();
+        limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
         let tests = AtomicUsize::new(0);
         let began = Instant::now();
         join_all((0..100).map(|n| {
@@ -367,23 +370,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_turn_comes_back_when_its_request_is_dropped() {
         let limiters = limiters(|c| c.concurrency = 1);
-        drop(limiters.of("a").enter(PATIENT).await.unwrap());
-        let held = limiters.of("a").enter(PATIENT).await.unwrap();
+        drop(limiters.of("a").enter(LONG_WAIT).await.unwrap());
+        let held = limiters.of("a").enter(LONG_WAIT).await.unwrap();
         let limiter = limiters.of("a");
-        let waiting = tokio::time::timeout(Duration::from_secs(1), limiter.enter(PATIENT));
+        let waiting = tokio::time::timeout(Duration::from_secs(1), limiter.enter(LONG_WAIT));
         assert!(waiting.await.is_err());
         drop(held);
-        assert!(limiters.of("a").enter(PATIENT).await.is_ok());
+        assert!(limiters.of("a").enter(LONG_WAIT).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn quiet_issuers_are_forgotten_and_those_that_are_down_are_not() {
         let limiters = limiters(|c| c.breaker_failures = 1);
-        limiters.of("down").enter(PATIENT).await.unwrap().failed();
+        limiters.of("down").enter(LONG_WAIT).await.unwrap().failed();
         for n in 0..2 * ISSUERS_MAX {
             limiters.of(&format!("host-{n}"));
         }
         assert!(locked(&limiters.limiters).len() <= ISSUERS_MAX);
-        assert!(limiters.of("down").enter(PATIENT).await.is_err());
+        assert!(limiters.of("down").enter(LONG_WAIT).await.is_err());
     }
 }

@@ -45,22 +45,22 @@ pub use allowed_workspaces::{AllowedWorkspace, TokenDirectory};
 pub use command::CommandLine;
 pub use config::Config;
 pub use context::{MintContext, Setup};
-pub use discovery::{Issuer, OFFLINE_ACCESS, RegisteredClient};
+pub use discovery::{IssuerMetadata, OFFLINE_ACCESS, RegisteredClient};
 pub use endpoint::{EndpointPattern, EndpointRefused};
 pub use endpoint_override::{EndpointOverride, NotAnEndpointOverride};
-pub use evermint_core::network::Network;
-pub use form::Form;
+pub use evermint_core::network::IpNetwork;
+pub use form::EncodedForm;
 pub use login::{BrowserLogin, DeviceLogin, LoginError};
 pub use material::{
-    FieldError, Format, MATERIAL_MAX, Material, MaterialField, MaterialSchema, Need,
+    FieldError, MATERIAL_MAX, Material, MaterialField, MaterialFormat, MaterialSchema, Need,
 };
 pub use minter::HttpMinter;
 pub use revocation::RevocationOutcome;
 pub use skew::{Skew, Skews};
 pub use strategy::{CredentialRefresher, Grant, Outputs, refresher};
 pub use token_file::TokenFiles;
-pub use transport::{ANSWER_MAX, Answer, NoAnswer, Outgoing, Transport};
-pub use web::Web;
+pub use transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};
+pub use web::WebClient;
 
 /// The configuration is wrong.
 #[derive(Debug, thiserror::Error)]

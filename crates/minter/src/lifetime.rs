@@ -8,7 +8,7 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::transport::Answer;
+use crate::transport::IssuerResponse;
 
 /// Maximum length of a JWT payload, in bytes of base64.
 const PAYLOAD_MAX: usize = 64 * 1024;
@@ -74,7 +74,7 @@ pub(crate) fn until(end: &Value, now: SystemTime) -> Option<Duration> {
 
 /// The time until `end` ([RFC 3339](https://www.rfc-editor.org/rfc/rfc3339)) on the issuer's clock, if it
 /// is plausible.
-pub(crate) fn until_timestamp(end: &str, answer: &Answer) -> Option<Duration> {
+pub(crate) fn until_timestamp(end: &str, answer: &IssuerResponse) -> Option<Duration> {
     until_rfc3339(end, answer.date().unwrap_or(answer.received_at))
 }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_jwt_tells_nothing() {
+    fn a_token_that_is_not_a_jwt_has_no_claims() {
         for token in [
             "", "opaque", "a.b", "a.b.c", "a.b.c.d", "..", "e30.e30.", "a.!!.c",
         ] {

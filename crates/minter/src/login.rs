@@ -24,12 +24,12 @@ use zeroize::Zeroizing;
 
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
-use crate::exchange::{Proof, Request, ask, exchange};
-use crate::form::Form;
+use crate::exchange::{ExchangeRequest, Proof, ask, exchange};
+use crate::form::EncodedForm;
 use crate::minter::HttpMinter;
 use crate::response::{self, ID_TOKEN};
 use crate::strategy::{client, google};
-use crate::web::Until;
+use crate::web::WebDeadline;
 
 /// The grant type of [RFC 6749 §4.1.3](https://www.rfc-editor.org/rfc/rfc6749#section-4.1.3).
 pub(crate) const AUTHORIZATION_CODE: &str = "authorization_code";
@@ -46,7 +46,7 @@ const TIME: Duration = Duration::from_secs(20);
 /// The time between two polls if the issuer does not set it, and the amount by which `slow_down` extends it.
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The validity of a device code if the issuer does not set it.
-const DEVICE_LIFE: Duration = Duration::from_secs(600);
+const DEVICE_LIFETIME: Duration = Duration::from_secs(600);
 
 /// Why a login failed. Contains no secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -185,7 +185,7 @@ async fn code_request(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
     parameters: &[(String, Zeroizing<String>)],
-) -> Result<Request, Failure> {
+) -> Result<ExchangeRequest, Failure> {
     let mut request = client::request(setup, deadline, AUTHORIZATION_CODE).await?;
     for (name, value) in parameters {
         request.form.add(name, value.as_bytes());
@@ -233,7 +233,7 @@ struct DeviceResponse {
 
 /// The next step after a response without a token.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum PollStep {
     /// Poll again after this time.
     Wait(Duration),
     End(LoginError),
@@ -241,15 +241,15 @@ enum Step {
 
 /// Decides after an error of the token endpoint
 /// ([RFC 8628 §3.5](https://www.rfc-editor.org/rfc/rfc8628#section-3.5)).
-fn after(code: &str, interval: Duration, failure: &Failure) -> Step {
+fn after(code: &str, interval: Duration, failure: &Failure) -> PollStep {
     match code {
-        "authorization_pending" => Step::Wait(interval),
-        "slow_down" => Step::Wait(interval + INTERVAL),
-        "expired_token" => Step::End(LoginError::Expired),
+        "authorization_pending" => PollStep::Wait(interval),
+        "slow_down" => PollStep::Wait(interval + INTERVAL),
+        "expired_token" => PollStep::End(LoginError::Expired),
         "access_denied" | "authorization_declined" => {
-            Step::End(LoginError::Denied(failure.cause.clone()))
+            PollStep::End(LoginError::Denied(failure.cause.clone()))
         }
-        _ => Step::End(LoginError::Failed(failure.cause.clone())),
+        _ => PollStep::End(LoginError::Failed(failure.cause.clone())),
     }
 }
 
@@ -266,11 +266,11 @@ impl HttpMinter {
         code: &Secret,
     ) -> Result<Secret, LoginError> {
         let setup = self.setup(config, secrets);
-        let deadline: Arc<dyn MintDeadline> = Arc::new(Until::after(TIME));
+        let deadline: Arc<dyn MintDeadline> = Arc::new(WebDeadline::after(TIME));
         let failed = |failure: Failure| LoginError::Failed(failure.cause);
         let parameters = code_parameters(code).ok_or(LoginError::Foreign)?;
         let request = code_request(&setup, &deadline, &parameters).await;
-        let request = Request {
+        let request = ExchangeRequest {
             places: ID_TOKEN.into(),
             ..request.map_err(failed)?
         };
@@ -289,9 +289,9 @@ impl HttpMinter {
         endpoint: &str,
     ) -> Result<DeviceLogin, LoginError> {
         let setup = self.setup(config, secrets);
-        let deadline: Arc<dyn MintDeadline> = Arc::new(Until::after(TIME));
+        let deadline: Arc<dyn MintDeadline> = Arc::new(WebDeadline::after(TIME));
         let failed = |failure: Failure| LoginError::Failed(failure.cause);
-        let mut request = client::prove(&setup, &deadline, Form::default())
+        let mut request = client::prove(&setup, &deadline, EncodedForm::default())
             .await
             .map_err(failed)?;
         request.url = endpoint.to_owned();
@@ -310,7 +310,7 @@ impl HttpMinter {
             page: device.verification_uri,
             user_code: device.user_code,
             page_with_code: device.verification_uri_complete,
-            expires_in: seconds(device.expires_in).unwrap_or(DEVICE_LIFE),
+            expires_in: seconds(device.expires_in).unwrap_or(DEVICE_LIFETIME),
             code: Secret::from(device.device_code.as_str()),
             interval: seconds(device.interval).unwrap_or(INTERVAL),
         })
@@ -334,7 +334,7 @@ impl HttpMinter {
             if tokio::time::Instant::now() >= end {
                 return Err(LoginError::Expired);
             }
-            let deadline: Arc<dyn MintDeadline> = Arc::new(Until::after(TIME));
+            let deadline: Arc<dyn MintDeadline> = Arc::new(WebDeadline::after(TIME));
             let request = client::request(&setup, &deadline, DEVICE_CODE).await;
             let mut request = request.map_err(|f| LoginError::Failed(f.cause))?;
             request.form.add("device_code", login.code.expose());
@@ -352,8 +352,8 @@ impl HttpMinter {
             };
             let code = classifier.code(&answer);
             match after(&code, interval, &classifier.answer(&answer, why)) {
-                Step::Wait(next) => interval = next,
-                Step::End(error) => return Err(error),
+                PollStep::Wait(next) => interval = next,
+                PollStep::End(error) => return Err(error),
             }
         }
     }
@@ -449,16 +449,16 @@ mod tests {
             retry_after_ms: None,
         };
         for (code, step) in [
-            ("authorization_pending", Step::Wait(second)),
-            ("slow_down", Step::Wait(6 * second)),
-            ("expired_token", Step::End(LoginError::Expired)),
+            ("authorization_pending", PollStep::Wait(second)),
+            ("slow_down", PollStep::Wait(6 * second)),
+            ("expired_token", PollStep::End(LoginError::Expired)),
             (
                 "access_denied",
-                Step::End(LoginError::Denied("why".to_owned())),
+                PollStep::End(LoginError::Denied("why".to_owned())),
             ),
             (
                 "invalid_client",
-                Step::End(LoginError::Failed("why".to_owned())),
+                PollStep::End(LoginError::Failed("why".to_owned())),
             ),
         ] {
             assert_eq!(after(code, second, &failure), step, "{code}");

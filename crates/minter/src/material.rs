@@ -45,7 +45,7 @@ pub struct MaterialField {
     /// Whether the value must be given and stored as a secret.
     pub secret: bool,
     /// Its form.
-    pub format: Format,
+    pub format: MaterialFormat,
     /// A description in one line.
     pub about: &'static str,
     /// An additional check. Its error must not contain the value.
@@ -65,7 +65,7 @@ pub enum Need {
 
 impl MaterialField {
     /// An optional item that is not secret.
-    pub const fn public(name: &'static str, format: Format, about: &'static str) -> Self {
+    pub const fn public(name: &'static str, format: MaterialFormat, about: &'static str) -> Self {
         Self {
             name,
             need: Need::Optional,
@@ -77,7 +77,7 @@ impl MaterialField {
     }
 
     /// An optional secret item.
-    pub const fn secret(name: &'static str, format: Format, about: &'static str) -> Self {
+    pub const fn secret(name: &'static str, format: MaterialFormat, about: &'static str) -> Self {
         let mut field = Self::public(name, format, about);
         field.secret = true;
         field
@@ -120,7 +120,7 @@ impl MaterialField {
 
 /// The format of an item of material.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Format {
+pub enum MaterialFormat {
     /// One line of text.
     Line,
     /// Several lines of text.
@@ -139,7 +139,7 @@ pub enum Format {
     OneOf(&'static [&'static str]),
 }
 
-impl Format {
+impl MaterialFormat {
     /// The name of the format in the help.
     pub fn describe(self) -> String {
         match self {
@@ -373,8 +373,8 @@ mod tests {
     const SCHEMA: MaterialSchema = MaterialSchema {
         strategy: Strategy::OAuth2ClientCredentials,
         parts: &[
-            &[MaterialField::public("id", Format::Line, "who it is").required()],
-            &[MaterialField::secret("key", Format::Text, "the key").required()],
+            &[MaterialField::public("id", MaterialFormat::Line, "who it is").required()],
+            &[MaterialField::secret("key", MaterialFormat::Text, "the key").required()],
         ],
     };
 
@@ -397,23 +397,23 @@ mod tests {
 
     #[test]
     fn each_format_takes_its_own() {
-        const WORDS: Format = Format::OneOf(&["a", "b"]);
+        const WORDS: MaterialFormat = MaterialFormat::OneOf(&["a", "b"]);
         for (format, good, bad) in [
-            (Format::Line, "x y", &["", "x\n", "x\ny"][..]),
-            (Format::Text, "x\ny", &["", " \n"]),
-            (Format::Pem, "-----BEGIN X-----\n", &["", "MIIE"]),
-            (Format::Json, "{\"a\": 1}\n", &["", "[]", "{", "a"]),
+            (MaterialFormat::Line, "x y", &["", "x\n", "x\ny"][..]),
+            (MaterialFormat::Text, "x\ny", &["", " \n"]),
+            (MaterialFormat::Pem, "-----BEGIN X-----\n", &["", "MIIE"]),
+            (MaterialFormat::Json, "{\"a\": 1}\n", &["", "[]", "{", "a"]),
             (
-                Format::Url,
+                MaterialFormat::Url,
                 "https://a.example/b",
                 &["", "a.example", "urn:a"],
             ),
             (
-                Format::Path,
+                MaterialFormat::Path,
                 "/run/a",
                 &["", "run/a", "/run/../a", "/run/a\n"],
             ),
-            (Format::Number, "3600", &["", "-1", "1.5", "x"]),
+            (MaterialFormat::Number, "3600", &["", "-1", "1.5", "x"]),
             (WORDS, "b", &["", "c", "a "]),
         ] {
             assert_eq!(format.check(good), Ok(()), "{format:?}");

@@ -8,28 +8,28 @@ use tokio::sync::oneshot;
 
 /// Lets one through at a time. Among those that wait, the earliest `needed_by` is first.
 #[derive(Debug, Default)]
-pub(crate) struct UrgencyQueue(Mutex<Waiting>);
+pub(crate) struct UrgencyQueue(Mutex<QueueState>);
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueueState {
     is_taken: bool,
     /// By urgency, and then by arrival.
-    turns: BTreeMap<(UnixMs, u64), oneshot::Sender<Turn>>,
+    turns: BTreeMap<(UnixMs, u64), oneshot::Sender<QueueHead>>,
     arrivals: u64,
 }
 
 /// The head of the queue. Lets the next one through when it is dropped.
 #[derive(Debug)]
-pub(crate) struct Turn(Arc<UrgencyQueue>);
+pub(crate) struct QueueHead(Arc<UrgencyQueue>);
 
 impl UrgencyQueue {
     /// Waits for a turn. Leaves the queue when it is dropped.
-    pub(crate) async fn wait(self: &Arc<Self>, needed_by: UnixMs) -> Turn {
+    pub(crate) async fn wait(self: &Arc<Self>, needed_by: UnixMs) -> QueueHead {
         let turn = {
             let mut waiting = self.lock();
             if !waiting.is_taken {
                 waiting.is_taken = true;
-                return Turn(Arc::clone(self));
+                return QueueHead(Arc::clone(self));
             }
             let (turn, wait) = oneshot::channel();
             waiting.arrivals += 1;
@@ -40,12 +40,12 @@ impl UrgencyQueue {
         turn.await.expect("a turn is sent or stays in the queue")
     }
 
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Turn {
+impl Drop for QueueHead {
     fn drop(&mut self) {
         let next = {
             let mut waiting = self.0.lock();

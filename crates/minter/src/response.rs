@@ -12,7 +12,7 @@ use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny, MapAccess, SeqAcc
 use serde_json::Value;
 
 use crate::lifetime;
-use crate::transport::Answer;
+use crate::transport::IssuerResponse;
 
 /// Maximum number of granted scopes that are stored.
 const SCOPES_MAX: usize = 64;
@@ -89,7 +89,7 @@ impl Tokens {
 
 /// Why a response contains no token. Contains nothing of the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unusable {
+pub(crate) enum UnusableResponse {
     /// An error response, or a success status with a field `error`.
     Refusal,
     /// A success status without a usable token.
@@ -98,7 +98,7 @@ pub(crate) enum Unusable {
 
 /// The fields of a token response. Issuers use several names for a lifetime or an expiry.
 #[derive(Default)]
-struct Fields {
+struct ResponseFields {
     /// The value of the wanted field: a text that is not empty, or a number.
     wanted: Option<Value>,
     refresh_token: Option<Secret>,
@@ -115,7 +115,7 @@ fn is_known(name: &str) -> bool {
     matches!(name, "refresh_token" | "scope" | "error") || name.contains("expir")
 }
 
-impl Fields {
+impl ResponseFields {
     /// Stores a field if its value has a usable type.
     fn set(&mut self, wanted: &str, name: &str, value: Value) {
         if name == wanted {
@@ -170,13 +170,13 @@ fn text(value: Value) -> Option<Secret> {
     }
 }
 
-/// Reads [`Fields`] from any JSON. The wanted field is searched at `path`, or in nested objects if the path is only a
+/// Reads [`ResponseFields`] from any JSON. The wanted field is searched at `path`, or in nested objects if the path is only a
 /// name.
 #[derive(Clone, Copy)]
 struct Search<'p>(&'p [String]);
 
 impl<'de> DeserializeSeed<'de> for Search<'_> {
-    type Value = Option<Fields>;
+    type Value = Option<ResponseFields>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         deserializer.deserialize_any(self)
@@ -184,7 +184,7 @@ impl<'de> DeserializeSeed<'de> for Search<'_> {
 }
 
 impl<'de> Visitor<'de> for Search<'_> {
-    type Value = Option<Fields>;
+    type Value = Option<ResponseFields>;
 
     fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("a token response")
@@ -214,7 +214,7 @@ impl<'de> Visitor<'de> for Search<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let (mut fields, mut inner) = (Fields::default(), None);
+        let (mut fields, mut inner) = (ResponseFields::default(), None);
         let (wanted, below) = match self.0 {
             [wanted] => (Some(wanted.as_str()), None),
             [first, rest @ ..] => (None, Some((first, rest))),
@@ -233,7 +233,7 @@ impl<'de> Visitor<'de> for Search<'_> {
                 None => self.0,
             };
             let found = map.next_value_seed(Search(path))?;
-            inner = inner.or(found.filter(|f: &Fields| f.wanted.is_some()));
+            inner = inner.or(found.filter(|f: &ResponseFields| f.wanted.is_some()));
         }
         Ok(Some(match inner {
             Some(inner) if fields.wanted.is_none() => inner.within(fields),
@@ -246,14 +246,17 @@ impl<'de> Visitor<'de> for Search<'_> {
 ///
 /// A response may have rotated the refresh token, so everything that does not matter is accepted: forms instead of JSON
 /// (Facebook, old GitHub), a nested object, unknown fields, any `token_type`.
-pub(crate) fn read(answer: &Answer, places: impl Into<Places>) -> Result<Tokens, Unusable> {
+pub(crate) fn read(
+    answer: &IssuerResponse,
+    places: impl Into<Places>,
+) -> Result<Tokens, UnusableResponse> {
     let (body, places) = (body(answer)?, places.into());
     let found = fields(body, &places.token)?;
     match &found.error {
         None | Some(Value::Null | Value::Bool(false)) => {}
         Some(Value::String(text)) if text.is_empty() => {}
         Some(Value::Number(number)) if number.as_u64() == Some(0) => {}
-        Some(_) => return Err(Unusable::Refusal),
+        Some(_) => return Err(UnusableResponse::Refusal),
     }
     let at = |place: Option<String>| fields(body, &place?).ok()?.wanted;
     let is_id_token = places.token == ID_TOKEN;
@@ -276,7 +279,8 @@ pub(crate) fn read(answer: &Answer, places: impl Into<Places>) -> Result<Tokens,
             .and_then(text)
             .or(found.refresh_token),
         // Keycloak sends 0 for refresh tokens that do not expire.
-        refresh_lifetime: earliest(&found.refresh_expiries).filter(|life| !life.is_zero()),
+        refresh_lifetime: earliest(&found.refresh_expiries)
+            .filter(|valid_for| !valid_for.is_zero()),
         by_other_client: false,
         scopes: found.scope.as_ref().and_then(scopes),
     })
@@ -289,10 +293,10 @@ pub(crate) fn object(body: &[u8]) -> &[u8] {
 }
 
 /// Parses a JSON object or a form. `wanted` is a name or a path.
-fn fields(body: &[u8], wanted: &str) -> Result<Fields, Unusable> {
+fn fields(body: &[u8], wanted: &str) -> Result<ResponseFields, UnusableResponse> {
     let path: Vec<String> = wanted.split('.').map(standard).collect();
     let name = path.last().map_or(ACCESS_TOKEN, String::as_str);
-    let mut fields = Fields::default();
+    let mut fields = ResponseFields::default();
     if !body.starts_with(b"{") {
         for (key, value) in url::form_urlencoded::parse(body) {
             let key = standard(&key);
@@ -306,20 +310,20 @@ fn fields(body: &[u8], wanted: &str) -> Result<Fields, Unusable> {
     }
     let mut parser = serde_json::Deserializer::from_slice(object(body));
     let parsed = Search(&path).deserialize(&mut parser);
-    let unreadable = Unusable::Problem("a body that is not a token response");
+    let unreadable = UnusableResponse::Problem("a body that is not a token response");
     parsed.ok().flatten().ok_or(unreadable)
 }
 
 /// The body of a successful response, without white space and a byte order mark around it.
-fn body(answer: &Answer) -> Result<&[u8], Unusable> {
+fn body(answer: &IssuerResponse) -> Result<&[u8], UnusableResponse> {
     if !answer.status.is_success() {
-        return Err(Unusable::Refusal);
+        return Err(UnusableResponse::Refusal);
     }
     let body = answer.body.as_ref();
-    let body = body.ok_or(Unusable::Problem("a body that is too long"))?;
+    let body = body.ok_or(UnusableResponse::Problem("a body that is too long"))?;
     let body = body.strip_prefix(b"\xef\xbb\xbf").unwrap_or(body);
     match body.trim_ascii() {
-        [] => Err(Unusable::Problem("an empty body")),
+        [] => Err(UnusableResponse::Problem("an empty body")),
         body => Ok(body),
     }
 }
@@ -327,28 +331,33 @@ fn body(answer: &Answer) -> Result<&[u8], Unusable> {
 /// Parses the JSON object of a successful response.
 ///
 /// # Errors
-/// [`Unusable`], by status and body.
-pub(crate) fn json<T: DeserializeOwned>(answer: &Answer) -> Result<T, Unusable> {
+/// [`UnusableResponse`], by status and body.
+pub(crate) fn json<T: DeserializeOwned>(answer: &IssuerResponse) -> Result<T, UnusableResponse> {
     let body = body(answer)?;
     // serde would accept an array with the fields in order.
     let is_object = body.starts_with(b"{");
     is_object
         .then(|| serde_json::from_slice(body).ok())
         .flatten()
-        .ok_or(Unusable::Problem("a body that is not a token response"))
+        .ok_or(UnusableResponse::Problem(
+            "a body that is not a token response",
+        ))
 }
 
 /// Checks that a token exists and is allowed in an HTTP header.
 ///
 /// # Errors
 /// `missing`, or a problem with its characters.
-pub(crate) fn token(token: Option<Secret>, missing: &'static str) -> Result<Secret, Unusable> {
+pub(crate) fn token(
+    token: Option<Secret>,
+    missing: &'static str,
+) -> Result<Secret, UnusableResponse> {
     let token = token.filter(|token| !token.is_empty());
-    let token = token.ok_or(Unusable::Problem(missing))?;
+    let token = token.ok_or(UnusableResponse::Problem(missing))?;
     // RFC 6750 §2.1. Other characters could inject HTTP headers, and a token with spaces is a message.
     match token.expose().iter().all(u8::is_ascii_graphic) {
         true => Ok(token),
-        false => Err(Unusable::Problem("a token with invalid characters")),
+        false => Err(UnusableResponse::Problem("a token with invalid characters")),
     }
 }
 
@@ -380,8 +389,8 @@ mod tests {
     use std::time::SystemTime;
     use zeroize::Zeroizing;
 
-    fn answer(status: u16, body: &str) -> Answer {
-        Answer {
+    fn answer(status: u16, body: &str) -> IssuerResponse {
+        IssuerResponse {
             status: StatusCode::from_u16(status).unwrap(),
             headers: http::HeaderMap::new(),
             body: Some(Zeroizing::new(body.as_bytes().to_vec())),
@@ -389,7 +398,7 @@ mod tests {
         }
     }
 
-    fn access(body: &str) -> Result<Tokens, Unusable> {
+    fn access(body: &str) -> Result<Tokens, UnusableResponse> {
         read(&answer(200, body), ACCESS_TOKEN)
     }
 
@@ -454,7 +463,7 @@ mod tests {
         assert_eq!(user.lifetime, Some(Duration::from_secs(7)));
         assert_eq!(access(body).unwrap().token.expose(), b"bot");
         let missing = read(&answer(200, body), "other.access_token").unwrap_err();
-        assert_eq!(missing, Unusable::Problem("no access_token"));
+        assert_eq!(missing, UnusableResponse::Problem("no access_token"));
     }
 
     #[test]
@@ -477,56 +486,62 @@ mod tests {
     }
 
     #[test]
-    fn what_gives_no_token_is_told_apart() {
+    fn responses_without_a_token_are_told_apart() {
         for (body, why) in [
-            (r#"{"error":"bad_refresh_token"}"#, Unusable::Refusal),
-            (r#"{"access_token":"at","error":"x"}"#, Unusable::Refusal),
-            (r#"{"error":{"code":401}}"#, Unusable::Refusal),
-            ("", Unusable::Problem("an empty body")),
-            (" \r\n", Unusable::Problem("an empty body")),
-            ("{}", Unusable::Problem("no access_token")),
+            (
+                r#"{"error":"bad_refresh_token"}"#,
+                UnusableResponse::Refusal,
+            ),
+            (
+                r#"{"access_token":"at","error":"x"}"#,
+                UnusableResponse::Refusal,
+            ),
+            (r#"{"error":{"code":401}}"#, UnusableResponse::Refusal),
+            ("", UnusableResponse::Problem("an empty body")),
+            (" \r\n", UnusableResponse::Problem("an empty body")),
+            ("{}", UnusableResponse::Problem("no access_token")),
             (
                 r#"{"access_token":""}"#,
-                Unusable::Problem("no access_token"),
+                UnusableResponse::Problem("no access_token"),
             ),
             (
                 r#"{"access_token":null}"#,
-                Unusable::Problem("no access_token"),
+                UnusableResponse::Problem("no access_token"),
             ),
             (
                 r#"{"access_token":5}"#,
-                Unusable::Problem("no access_token"),
+                UnusableResponse::Problem("no access_token"),
             ),
             (
                 r#"{"access_token":"a"#,
-                Unusable::Problem("a body that is not a token response"),
+                UnusableResponse::Problem("a body that is not a token response"),
             ),
             (
                 "[]",
-                Unusable::Problem("a body that is not a token response"),
+                UnusableResponse::Problem("a body that is not a token response"),
             ),
             (
                 r#"["at"]"#,
-                Unusable::Problem("a body that is not a token response"),
+                UnusableResponse::Problem("a body that is not a token response"),
             ),
-            ("error=bad_verification_code", Unusable::Refusal),
+            ("error=bad_verification_code", UnusableResponse::Refusal),
             (
                 r#"{"ok":false,"error":"invalid_refresh_token"}"#,
-                Unusable::Refusal,
+                UnusableResponse::Refusal,
             ),
             (
                 "<html>",
-                Unusable::Problem("a body that is not a token response"),
+                UnusableResponse::Problem("a body that is not a token response"),
             ),
             (
                 "{\"access_token\":\"a\\r\\nX: y\"}",
-                Unusable::Problem("a token with invalid characters"),
+                UnusableResponse::Problem("a token with invalid characters"),
             ),
         ] {
             assert_eq!(access(body).unwrap_err(), why, "{body}");
         }
         let refused = read(&answer(400, r#"{"access_token":"at"}"#), ACCESS_TOKEN);
-        assert_eq!(refused.unwrap_err(), Unusable::Refusal);
+        assert_eq!(refused.unwrap_err(), UnusableResponse::Refusal);
     }
 
     #[test]
@@ -535,10 +550,10 @@ mod tests {
         answer.body = Some(Zeroizing::new(b"{\"access_token\":\"\xff\"}".to_vec()));
         assert!(matches!(
             read(&answer, ACCESS_TOKEN),
-            Err(Unusable::Problem(_))
+            Err(UnusableResponse::Problem(_))
         ));
         answer.body = None;
-        let problem = Unusable::Problem("a body that is too long");
+        let problem = UnusableResponse::Problem("a body that is too long");
         assert_eq!(read(&answer, ACCESS_TOKEN).unwrap_err(), problem);
     }
 

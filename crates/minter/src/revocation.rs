@@ -8,8 +8,8 @@ use evermint_core::secret::Secret;
 
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
-use crate::exchange::{self, Request};
-use crate::response::Unusable;
+use crate::exchange::{self, ExchangeRequest};
+use crate::response::UnusableResponse;
 use crate::strategy::refresher;
 
 /// Token type hint of a refresh token ([RFC 7009 §2.1](https://www.rfc-editor.org/rfc/rfc7009#section-2.1)).
@@ -57,7 +57,7 @@ pub(crate) async fn revoke(setup: &Setup<'_>, order: &RevokeOrder) -> Result<(),
 pub(crate) async fn request(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
-    mut request: Request,
+    mut request: ExchangeRequest,
     token: &Secret,
     hint: &str,
 ) -> Result<RevocationOutcome, Failure> {
@@ -79,6 +79,6 @@ pub(crate) async fn request(
         // RFC 7009 requires status 200 for an unknown token, but Google returns this error.
         "invalid_token" => Ok(RevocationOutcome::Revoked),
         "unsupported_token_type" => Ok(RevocationOutcome::Unsupported),
-        _ => Err(classifier.answer(&answer, Unusable::Refusal)),
+        _ => Err(classifier.answer(&answer, UnusableResponse::Refusal)),
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use url::Url;
 
-use crate::transport::Answer;
+use crate::transport::IssuerResponse;
 
 /// Minimum difference that may cause a refusal.
 const NOTED_FROM: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ pub enum Skew {
 
 impl Skew {
     /// The difference according to the `Date` header, if it is large enough to matter.
-    pub fn of(answer: &Answer) -> Option<Self> {
+    pub fn of(answer: &IssuerResponse) -> Option<Self> {
         let (ours, theirs) = (answer.received_at, answer.date()?);
         let skew = match ours.duration_since(theirs) {
             Ok(ahead) => Self::Ahead(ahead),

@@ -1,7 +1,7 @@
 //! The HTTP client for issuers, with all its limits.
 //!
 //! A request goes to a checked endpoint, after the issuer's limiter admits it, over its own connection, at
-//! most once, and before the mint's deadline. The result is a complete [`Answer`], or a [`NoAnswer`] that
+//! most once, and before the mint's deadline. The result is a complete [`IssuerResponse`], or a [`NoAnswer`] that
 //! says reliably whether the request was sent.
 //!
 //! Connections are not reused: an issuer may close an idle connection while the request is written, and then
@@ -32,9 +32,9 @@ use crate::config::Config;
 use crate::deadline::{
     DeadlineBody, NotWritten, ResponseDeadline, RevokeOnDrop, SendRight, within_deadline,
 };
-use crate::endpoint::{Endpoint, EndpointRefused, EndpointRules};
-use crate::form::Form;
-use crate::issuer_limiter::{IssuerLimiter, IssuerLimiters, LimitError, Permit};
+use crate::endpoint::{CheckedEndpoint, EndpointRefused, EndpointRules};
+use crate::form::EncodedForm;
+use crate::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit, LimitError};
 use crate::resolver::{AddressRefused, CheckedResolver};
 use crate::{Error, lifetime};
 
@@ -63,15 +63,15 @@ pub struct Transport {
     explanation: Option<Mutex<Option<String>>>,
 }
 
-/// A request.
-pub struct Outgoing {
+/// An HTTP request before it is sent.
+pub struct IssuerRequest {
     method: Method,
     url: String,
     headers: HeaderMap,
     body: Option<Bytes>,
 }
 
-impl Outgoing {
+impl IssuerRequest {
     /// A request without a body. It counts as sent before it is written.
     pub fn bare(method: Method, url: impl Into<String>) -> Self {
         Self {
@@ -83,7 +83,7 @@ impl Outgoing {
     }
 
     /// A POST request with a form.
-    pub fn form(url: impl Into<String>, form: Form) -> Self {
+    pub fn form(url: impl Into<String>, form: EncodedForm) -> Self {
         Self::form_bytes(url, form.into_bytes())
     }
 
@@ -125,9 +125,9 @@ impl Outgoing {
     }
 }
 
-impl std::fmt::Debug for Outgoing {
+impl std::fmt::Debug for IssuerRequest {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Outgoing({})", self.method)
+        write!(f, "IssuerRequest({})", self.method)
     }
 }
 
@@ -135,7 +135,7 @@ const FORM: HeaderValue = HeaderValue::from_static("application/x-www-form-urlen
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// A complete response.
-pub struct Answer {
+pub struct IssuerResponse {
     /// May be an error status.
     pub status: StatusCode,
     /// Its header fields.
@@ -146,16 +146,16 @@ pub struct Answer {
     pub received_at: SystemTime,
 }
 
-impl Answer {
+impl IssuerResponse {
     /// The issuer's clock, from the header `Date`.
     pub fn date(&self) -> Option<SystemTime> {
         lifetime::http_date(self.headers.get(DATE)?.to_str().ok()?)
     }
 }
 
-impl std::fmt::Debug for Answer {
+impl std::fmt::Debug for IssuerResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Answer({})", self.status)
+        write!(f, "IssuerResponse({})", self.status)
     }
 }
 
@@ -273,7 +273,10 @@ impl Transport {
     /// # Errors
     /// If the endpoint's name has an address that is not allowed. The proxy resolves the name again, and names that are
     /// unknown here are left to it.
-    async fn way(&self, endpoint: &Endpoint) -> Result<(&reqwest::Client, String), NoAnswer> {
+    async fn way(
+        &self,
+        endpoint: &CheckedEndpoint,
+    ) -> Result<(&reqwest::Client, String), NoAnswer> {
         let name = endpoint.url.host_str().unwrap_or_default();
         let Some(proxy) = self.proxies.of(name) else {
             return Ok((&self.client, endpoint.authority.clone()));
@@ -324,17 +327,21 @@ impl Transport {
     }
 
     /// Waits until the issuer admits the request, unless it did so before the ticket.
-    async fn permit(&self, deadline: &dyn MintDeadline, issuer: &str) -> Result<Permit, NoAnswer> {
+    async fn permit(
+        &self,
+        deadline: &dyn MintDeadline,
+        issuer: &str,
+    ) -> Result<IssuerPermit, NoAnswer> {
         let limiter = self.limiters.of(issuer);
         let admission = deadline
             .admission()
-            .and_then(|a| a.downcast::<Permit>().ok());
+            .and_then(|a| a.downcast::<IssuerPermit>().ok());
         if let Some(permit) = admission.filter(|permit| permit.is_for(&limiter)) {
             return Ok(*permit);
         }
         // After a longer wait, too little time is left for the response, and a single-use token could be lost.
-        let patience = deadline.remaining() / 2;
-        match within_deadline(deadline, limiter.enter(patience)).await {
+        let max_wait = deadline.remaining() / 2;
+        match within_deadline(deadline, limiter.enter(max_wait)).await {
             Some(Ok(permit)) => Ok(permit),
             Some(Err(limited)) => Err(unsent_by_limit(issuer, limited)),
             None => Err(unsent(format!(
@@ -350,8 +357,8 @@ impl Transport {
     pub async fn send(
         &self,
         deadline: &Arc<dyn MintDeadline>,
-        request: Outgoing,
-    ) -> Result<Answer, NoAnswer> {
+        request: IssuerRequest,
+    ) -> Result<IssuerResponse, NoAnswer> {
         let endpoint = self
             .rules
             .resolve_override(&request.url)
@@ -414,11 +421,11 @@ impl Transport {
 
 async fn exchange(
     client: &reqwest::Client,
-    endpoint: Endpoint,
-    request: Outgoing,
+    endpoint: CheckedEndpoint,
+    request: IssuerRequest,
     deadline: &Arc<dyn MintDeadline>,
     right: &Arc<SendRight>,
-) -> Result<Answer, reqwest::Error> {
+) -> Result<IssuerResponse, reqwest::Error> {
     let headers = request.headers;
     let wire = client.request(request.method, endpoint.url);
     let wire = match request.body {
@@ -445,7 +452,7 @@ async fn exchange(
         }
     }
     let headers = std::mem::take(response.headers_mut());
-    Ok(Answer {
+    Ok(IssuerResponse {
         status: response.status(),
         body: body.and_then(|body| decompress(body, &headers)),
         headers,
@@ -635,8 +642,8 @@ mod tests {
         });
         let deadline: Arc<dyn MintDeadline> = Arc::new(Endless);
         let url = format!("https://idp.example:{}/token", address.port());
-        let form = Form::new("client_credentials");
-        let request = Outgoing::form(url, form);
+        let form = EncodedForm::new("client_credentials");
+        let request = IssuerRequest::form(url, form);
         let sent = transport.unwrap().send(&deadline, request).await;
         let NoAnswer::Unsent { cause, .. } = sent.unwrap_err() else {
             panic!("nothing may be sent");
@@ -668,7 +675,10 @@ mod tests {
             )
         });
         let deadline: Arc<dyn MintDeadline> = Arc::new(Endless);
-        let request = Outgoing::form("https://idp.example/token", Form::new("client_credentials"));
+        let request = IssuerRequest::form(
+            "https://idp.example/token",
+            EncodedForm::new("client_credentials"),
+        );
         let sent = transport.unwrap().send(&deadline, request).await;
         let NoAnswer::Unsent { cause, .. } = sent.unwrap_err() else {
             panic!("nothing may be sent");
@@ -707,7 +717,7 @@ mod tests {
         for (turn, reaches) in [true, false, true, false].into_iter().enumerate() {
             let deadline: Arc<dyn MintDeadline> = Arc::new(Endless);
             let url = format!("https://idp.example:{port}/token");
-            let request = Outgoing::form(url, Form::new("client_credentials"));
+            let request = IssuerRequest::form(url, EncodedForm::new("client_credentials"));
             let mut sending = pin!(transport.send(&deadline, request));
             tokio::select! {
                 sent = &mut sending => assert!(!reaches, "{turn}: {sent:?}"),

@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::transport::{Answer, NoAnswer, Outgoing, Transport};
+use crate::transport::{IssuerRequest, IssuerResponse, NoAnswer, Transport};
 use crate::{ANSWER_MAX, Error};
 
 /// Timeout of one download.
@@ -17,18 +17,18 @@ const TIME: Duration = Duration::from_secs(10);
 
 /// Downloads documents. Its limits are counted separately from those of mints.
 #[derive(Debug)]
-pub struct Web(Transport);
+pub struct WebClient(Transport);
 
 /// A deadline that belongs to no ticket.
-pub(crate) struct Until(Instant);
+pub(crate) struct WebDeadline(Instant);
 
-impl Until {
+impl WebDeadline {
     pub(crate) fn after(time: Duration) -> Self {
         Self(Instant::now() + time)
     }
 }
 
-impl MintDeadline for Until {
+impl MintDeadline for WebDeadline {
     fn passed(&self) -> bool {
         Instant::now() >= self.0
     }
@@ -38,7 +38,7 @@ impl MintDeadline for Until {
     }
 }
 
-impl Web {
+impl WebClient {
     /// Uses the rules for issuers, but not `allow_endpoints`, because the configuration of the replica names the documents.
     ///
     /// # Errors
@@ -52,7 +52,7 @@ impl Web {
     /// # Errors
     /// The problem in one sentence.
     pub async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
-        self.read(Outgoing::bare(Method::GET, url), url).await
+        self.read(IssuerRequest::bare(Method::GET, url), url).await
     }
 
     /// Sends JSON, and returns the response.
@@ -60,10 +60,10 @@ impl Web {
     /// # Errors
     /// See [`get`](Self::get).
     pub(crate) async fn post(&self, url: &str, body: &Value) -> Result<Vec<u8>, String> {
-        self.read(Outgoing::json(url, body), url).await
+        self.read(IssuerRequest::json(url, body), url).await
     }
 
-    async fn read(&self, outgoing: Outgoing, url: &str) -> Result<Vec<u8>, String> {
+    async fn read(&self, outgoing: IssuerRequest, url: &str) -> Result<Vec<u8>, String> {
         let answer = self.ask(outgoing, TIME).await?;
         if !answer.status.is_success() {
             return Err(format!("{url} answered {}", answer.status));
@@ -73,8 +73,8 @@ impl Web {
         Ok(body.to_vec())
     }
 
-    async fn ask(&self, outgoing: Outgoing, time: Duration) -> Result<Answer, String> {
-        let until = Arc::new(Until::after(time));
+    async fn ask(&self, outgoing: IssuerRequest, time: Duration) -> Result<IssuerResponse, String> {
+        let until = Arc::new(WebDeadline::after(time));
         let deadline: Arc<dyn MintDeadline> = Arc::clone(&until) as _;
         self.0
             .send(&deadline, outgoing)

@@ -131,14 +131,11 @@ async fn a_client_gets_a_token_for_itself_unless_its_secret_or_scope_is_wrong() 
 }
 
 #[tokio::test]
-async fn a_service_accounts_assertion_is_accepted_and_a_strangers_is_not() {
+async fn a_service_accounts_assertion_is_accepted_and_a_foreign_one_is_not() {
     let issuer = Issuer::start(Config::default()).await.unwrap();
     let account = issuer.handle().service_account("robot@p.test").unwrap();
-    let stranger = evermint_issuer::ServiceAccount::generate("stranger@p.test").unwrap();
-    for (account, class) in [
-        (account, None),
-        (stranger, Some(FailureClass::GrantRefused)),
-    ] {
+    let foreign = evermint_issuer::ServiceAccount::generate("foreign@p.test").unwrap();
+    for (account, class) in [(account, None), (foreign, Some(FailureClass::GrantRefused))] {
         let file = account.key_file(issuer.url()).to_string();
         let mut order = order(
             Strategy::GoogleServiceAccountJwt,
@@ -286,7 +283,7 @@ async fn assertions_and_tokens_of_those_it_trusts_are_taken_for_its_own() {
         ),
         (
             &client[1..],
-            &[("subject_token", "stranger")],
+            &[("subject_token", "foreign")],
             Some("invalid_request"),
         ),
     ] {

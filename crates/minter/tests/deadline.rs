@@ -165,7 +165,7 @@ async fn a_ticket_that_is_over_sends_nothing() {
 }
 
 #[tokio::test]
-async fn what_was_not_sent_is_reported_so() {
+async fn an_unsent_request_is_reported_as_not_sent() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let closed = format!("http://{}/token", listener.local_addr().unwrap());
     drop(listener);

@@ -288,8 +288,8 @@ async fn a_service_account_is_impersonated_with_the_federated_token() {
     let minter = minter(|config| config.allow_endpoints = vec!["127.0.0.1".parse().unwrap()]);
     let minted = minter.mint(order).await.unwrap();
     assert_eq!(minted.token.expose(), b"impersonated");
-    let life = minted.lifetime.unwrap().as_secs();
-    assert!((1_740..=1_800).contains(&life), "{life}");
+    let lifetime = minted.lifetime.unwrap().as_secs();
+    assert!((1_740..=1_800).contains(&lifetime), "{lifetime}");
     let seen = issuer.seen();
     assert_eq!(seen.len(), 2);
     assert_eq!(seen[0].form()["scope"], CLOUD);
@@ -338,7 +338,7 @@ async fn a_federated_token_that_is_echoed_does_not_show_up() {
 }
 
 #[test]
-fn what_is_missing_or_too_much_of_an_external_account_is_named() {
+fn missing_or_extra_material_of_an_external_account_is_named() {
     type Pairs<'a> = &'a [(&'a str, &'a str)];
     let file = json!({"type": "external_account", "audience": AUDIENCE}).to_string();
     let program = json!({

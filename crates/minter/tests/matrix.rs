@@ -25,7 +25,7 @@ use FailureClass::{ConfigRefused, GrantRefused, Throttled, Transient, Unclear, U
 
 /// The format of the lifetime in a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum Lifetime {
     Hour,
     Absent,
     Null,
@@ -54,8 +54,8 @@ struct Row {
     /// An order for an issuer at this URL. The endpoint is `/token` unless there are several.
     order: fn(base: &str) -> MintOrder,
     /// Status and body of a response with the token `at-1`.
-    success: fn(Life) -> (u16, String),
-    /// The lifetime that is read for [`Life::Text`].
+    success: fn(Lifetime) -> (u16, String),
+    /// The lifetime that is read for [`Lifetime::Text`].
     text: Option<Duration>,
     refused: Refused,
     /// Path and response of another endpoint that is called first.
@@ -72,10 +72,10 @@ const ROWS: &[Row] = &[
         name: "oauth2-refresh-token",
         strategy: Strategy::OAuth2RefreshToken,
         order: |base| refresh_order(&token(base)),
-        success: |life| {
+        success: |lifetime| {
             let body = format!(
                 r#"{{"access_token":"at-1","token_type":"Bearer","refresh_token":"rt-2-canary"{}}}"#,
-                expires_in(life)
+                expires_in(lifetime)
             );
             (200, body)
         },
@@ -193,10 +193,10 @@ const ROWS: &[Row] = &[
         name: "google-external-account",
         strategy: Strategy::GoogleExternalAccount,
         order: |base| federated(base, false),
-        success: |life| {
+        success: |lifetime| {
             let body = format!(
                 r#"{{"access_token":"at-1","issued_token_type":"urn:ietf:params:oauth:token-type:access_token","token_type":"Bearer"{}}}"#,
-                expires_in(life)
+                expires_in(lifetime)
             );
             (200, body)
         },
@@ -214,8 +214,8 @@ const ROWS: &[Row] = &[
         name: "google-external-account, impersonating",
         strategy: Strategy::GoogleExternalAccount,
         order: |base| federated(base, true),
-        success: |life| {
-            let body = format!(r#"{{"accessToken":"at-1"{}}}"#, expire_time(life));
+        success: |lifetime| {
+            let body = format!(r#"{{"accessToken":"at-1"{}}}"#, expire_time(lifetime));
             (200, body)
         },
         text: None,
@@ -246,10 +246,10 @@ const ROWS: &[Row] = &[
                 ],
             )
         },
-        success: |life| {
+        success: |lifetime| {
             let body = format!(
                 r#"{{"access_token":"at-1","issued_token_type":"urn:ietf:params:oauth:token-type:jwt","token_type":"N_A"{}}}"#,
-                expires_in(life)
+                expires_in(lifetime)
             );
             (200, body)
         },
@@ -296,14 +296,14 @@ const ROWS: &[Row] = &[
                 &[("api_key", "api-key-canary")],
             )
         },
-        success: |life| {
-            let expiration = match life {
-                Life::Hour => format!(r#","expiration":{}"#, unix_now() + 3_600),
+        success: |lifetime| {
+            let expiration = match lifetime {
+                Lifetime::Hour => format!(r#","expiration":{}"#, unix_now() + 3_600),
                 _ => String::new(),
             };
             let body = format!(
                 r#"{{"access_token":"at-1","refresh_token":"not_supported","ims_user_id":1,"token_type":"Bearer"{}{expiration},"scope":"ibm openid"}}"#,
-                expires_in(life)
+                expires_in(lifetime)
             );
             (200, body)
         },
@@ -333,7 +333,7 @@ const ROWS: &[Row] = &[
                 &[("secret_access_key", "secret-access-key-canary")],
             ))
         },
-        success: |life| (200, session("AssumeRole", life)),
+        success: |lifetime| (200, session("AssumeRole", lifetime)),
         text: None,
         refused: Refused {
             status: 403,
@@ -355,7 +355,7 @@ const ROWS: &[Row] = &[
                 &[("web_identity_token", "web-identity-token-canary")],
             ))
         },
-        success: |life| (200, session("AssumeRoleWithWebIdentity", life)),
+        success: |lifetime| (200, session("AssumeRoleWithWebIdentity", lifetime)),
         text: None,
         refused: Refused {
             status: 400,
@@ -377,8 +377,8 @@ const ROWS: &[Row] = &[
                 &[("private_key", &RSA)],
             )
         },
-        success: |life| {
-            let end = expire_time(life).replace("expireTime", "expires_at");
+        success: |lifetime| {
+            let end = expire_time(lifetime).replace("expireTime", "expires_at");
             let body = format!(
                 r#"{{"token":"at-1","permissions":{{"contents":"read"}},"repository_selection":"all"{end}}}"#
             );
@@ -403,34 +403,34 @@ fn token(base: &str) -> String {
 }
 
 /// The response of an issuer that follows RFC 6749.
-fn plain(life: Life) -> (u16, String) {
+fn plain(lifetime: Lifetime) -> (u16, String) {
     let fields = r#""access_token":"at-1","token_type":"Bearer""#;
-    (200, format!("{{{fields}{}}}", expires_in(life)))
+    (200, format!("{{{fields}{}}}", expires_in(lifetime)))
 }
 
-fn expires_in(life: Life) -> String {
-    let value = match life {
-        Life::Hour => "3600",
-        Life::Absent => return String::new(),
-        Life::Null => "null",
-        Life::Zero => "0",
-        Life::Negative => "-3600",
-        Life::TenYears => "315360000",
-        Life::Text => r#""3600""#,
+fn expires_in(lifetime: Lifetime) -> String {
+    let value = match lifetime {
+        Lifetime::Hour => "3600",
+        Lifetime::Absent => return String::new(),
+        Lifetime::Null => "null",
+        Lifetime::Zero => "0",
+        Lifetime::Negative => "-3600",
+        Lifetime::TenYears => "315360000",
+        Lifetime::Text => r#""3600""#,
     };
     format!(r#","expires_in":{value}"#)
 }
 
 /// An expiry in RFC 3339 format.
-fn expire_time(life: Life) -> String {
-    let after = match life {
-        Life::Hour => 3_600,
-        Life::Absent => return String::new(),
-        Life::Null => return r#","expireTime":null"#.to_owned(),
-        Life::Zero => 0,
-        Life::Negative => -3_600,
-        Life::TenYears => 315_360_000,
-        Life::Text => return r#","expireTime":"soon""#.to_owned(),
+fn expire_time(lifetime: Lifetime) -> String {
+    let after = match lifetime {
+        Lifetime::Hour => 3_600,
+        Lifetime::Absent => return String::new(),
+        Lifetime::Null => return r#","expireTime":null"#.to_owned(),
+        Lifetime::Zero => 0,
+        Lifetime::Negative => -3_600,
+        Lifetime::TenYears => 315_360_000,
+        Lifetime::Text => return r#","expireTime":"soon""#.to_owned(),
     };
     let end = jiff::Timestamp::now() + jiff::SignedDuration::from_secs(after);
     format!(r#","expireTime":"{end}""#)
@@ -449,8 +449,8 @@ fn role(mut order: MintOrder) -> MintOrder {
 }
 
 /// The response of AWS STS.
-fn session(action: &str, life: Life) -> String {
-    let end = expire_time(life);
+fn session(action: &str, lifetime: Lifetime) -> String {
+    let end = expire_time(lifetime);
     let end = match end.split('"').nth(3) {
         Some(end) => format!("<Expiration>{end}</Expiration>"),
         None if end.is_empty() => String::new(),
@@ -566,15 +566,15 @@ fn every_strategy_has_a_row() {
 #[tokio::test]
 async fn every_strategy_mints_and_mints_again_with_what_the_first_mint_gave() {
     for row in ROWS {
-        let (status, body) = (row.success)(Life::Hour);
+        let (status, body) = (row.success)(Lifetime::Hour);
         let world = World::new(row, Reply::Raw(reply(status, &body))).await;
         let mut order = (row.order)(&world.base);
         for _ in 0..2 {
             let minted = MINTER.mint(order.clone()).await.unwrap();
             assert_eq!(minted.token.expose(), b"at-1", "{}", row.name);
-            let life = minted.lifetime.unwrap();
+            let lifetime = minted.lifetime.unwrap();
             assert!(
-                (HOUR - Duration::from_secs(60)..=HOUR).contains(&life),
+                (HOUR - Duration::from_secs(60)..=HOUR).contains(&lifetime),
                 "{}",
                 row.name
             );
@@ -669,19 +669,19 @@ async fn a_body_that_is_no_answer_gives_no_token() {
 async fn a_lifetime_that_is_over_is_a_minute_and_an_absurd_one_is_not_given() {
     let minute = Some(Duration::from_secs(60));
     for row in ROWS {
-        for (life, expected) in [
-            (Life::Absent, None),
-            (Life::Null, None),
-            (Life::Zero, minute),
-            (Life::Negative, minute),
-            (Life::TenYears, None),
-            (Life::Text, row.text),
+        for (lifetime, expected) in [
+            (Lifetime::Absent, None),
+            (Lifetime::Null, None),
+            (Lifetime::Zero, minute),
+            (Lifetime::Negative, minute),
+            (Lifetime::TenYears, None),
+            (Lifetime::Text, row.text),
         ] {
-            let (status, body) = (row.success)(life);
+            let (status, body) = (row.success)(lifetime);
             let world = World::new(row, Reply::Raw(reply(status, &body))).await;
             let minted = world.mint(row).await.unwrap();
-            assert_eq!(minted.token.expose(), b"at-1", "{} {life:?}", row.name);
-            assert_eq!(minted.lifetime, expected, "{} {life:?}", row.name);
+            assert_eq!(minted.token.expose(), b"at-1", "{} {lifetime:?}", row.name);
+            assert_eq!(minted.lifetime, expected, "{} {lifetime:?}", row.name);
         }
     }
 }
@@ -689,7 +689,7 @@ async fn a_lifetime_that_is_over_is_a_minute_and_an_absurd_one_is_not_given() {
 #[tokio::test]
 async fn an_answer_that_drips_is_cut_off_at_the_tickets_end() {
     for row in ROWS {
-        let (status, body) = (row.success)(Life::Hour);
+        let (status, body) = (row.success)(Lifetime::Hour);
         let padded = format!("{}{body}", " ".repeat(100_000));
         let world = World::new(row, Reply::Drip(reply(status, &padded))).await;
         let mut order = (row.order)(&world.base);

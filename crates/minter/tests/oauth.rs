@@ -98,8 +98,8 @@ async fn a_client_signs_its_assertion_anew_for_every_request() {
             assert_eq!(header.kid.as_deref(), Some("kid-1"));
             assert_eq!((text(&claims, "iss"), text(&claims, "sub")), ("app", "app"));
             assert_eq!(text(&claims, "aud"), issuer.url);
-            let life = claims["exp"].as_u64().unwrap() - claims["iat"].as_u64().unwrap();
-            assert_eq!(life, 300);
+            let lifetime = claims["exp"].as_u64().unwrap() - claims["iat"].as_u64().unwrap();
+            assert_eq!(lifetime, 300);
             ids.push(text(&claims, "jti").to_owned());
         }
         assert_ne!(ids[0], ids[1]);
@@ -352,8 +352,8 @@ async fn an_assertion_is_a_grant_with_the_claims_that_material_names() {
     ] {
         assert_eq!(text(&claims, name), value);
     }
-    let life = claims["exp"].as_u64().unwrap() - claims["iat"].as_u64().unwrap();
-    assert_eq!(life, 60);
+    let lifetime = claims["exp"].as_u64().unwrap() - claims["iat"].as_u64().unwrap();
+    assert_eq!(lifetime, 60);
 }
 
 #[tokio::test]
@@ -389,8 +389,11 @@ async fn ibms_end_of_a_token_counts_where_it_is_earlier() {
             &[("api_key", "k-1")],
         );
         let minted = minter(|_| ()).mint(order).await.unwrap();
-        let life = minted.lifetime.unwrap().as_secs();
-        assert!((expected - 60..=expected).contains(&life), "{body}: {life}");
+        let lifetime = minted.lifetime.unwrap().as_secs();
+        assert!(
+            (expected - 60..=expected).contains(&lifetime),
+            "{body}: {lifetime}"
+        );
         let form = issuer.seen()[0].form();
         assert_eq!(form["grant_type"], "urn:ibm:params:oauth:grant-type:apikey");
         assert_eq!(form["apikey"], "k-1");

@@ -445,7 +445,7 @@ fn parrot(status: u16) -> Reply {
 }
 
 #[tokio::test]
-async fn what_an_issuer_echoes_comes_out_without_secrets() {
+async fn secrets_that_an_issuer_echoes_are_redacted() {
     let file = key_file();
     let secrets = [
         "client-secret-canary",

@@ -53,9 +53,9 @@ async fn an_issuer_of_a_trusted_authority_is_used() {
 #[tokio::test]
 async fn an_issuer_that_cannot_prove_itself_is_sent_nothing() {
     let (ca, _) = authority("127.0.0.1");
-    let (_, stranger) = authority("127.0.0.1");
+    let (_, foreign) = authority("127.0.0.1");
     let (own_ca, misnamed) = authority("other.example");
-    for (ca, tls) in [(&ca, stranger), (&own_ca, misnamed)] {
+    for (ca, tls) in [(&ca, foreign), (&own_ca, misnamed)] {
         let issuer = Issuer::start_tls(Reply::Raw(json(200, TOKEN)), tls).await;
         let sent = refresh(&trusting(ca), &issuer.url, Deadline::after(20_000)).await;
         let failure = sent.unwrap_err();

@@ -27,7 +27,7 @@ credentials:
             aliases: [AWS_ROLE_SESSION_NAME]
             description: What the session is called in CloudTrail
           - name: duration_seconds
-            description: How long a session lives, 900 to 43200 seconds and at most the role's maximum
+            description: Lifetime of a session, 900 to 43200 seconds and at most the role's maximum
             format: integer
           - name: policy
             description: A session policy, which cuts the session down
@@ -65,7 +65,7 @@ credentials:
             aliases: [AWS_ROLE_SESSION_NAME]
             description: What the session is called in CloudTrail
           - name: duration_seconds
-            description: How long a session lives, 900 to 43200 seconds and at most the role's maximum
+            description: Lifetime of a session, 900 to 43200 seconds and at most the role's maximum
             format: integer
           - name: policy
             description: A session policy, which cuts the session down

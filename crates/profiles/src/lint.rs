@@ -10,7 +10,7 @@ use evermint_core::profile::{
 use evermint_core::strategy::Strategy;
 
 use crate::finding::{Finding, Severity};
-use crate::write::{Tree, tree};
+use crate::write::{YamlTree, tree};
 
 /// The file types that [`Discovery`](evermint_core::profile::Discovery) supports.
 const FILE_KINDS: [&str; 3] = ["gcloud-adc", "google-service-account", "aws-credentials"];
@@ -55,27 +55,27 @@ impl<'p> Lint<'p> {
     }
 
     /// Checks the size of every text and list.
-    fn texts(&mut self, path: &str, tree: &Tree) {
+    fn texts(&mut self, path: &str, tree: &YamlTree) {
         match tree {
-            Tree::Text(text) if text.len() > limit::TEXT => {
+            YamlTree::Text(text) if text.len() > limit::TEXT => {
                 let (got, max) = (text.len(), limit::TEXT);
                 self.error(
                     path,
                     format!("is {got} bytes long; at most {max} are allowed"),
                 );
             }
-            Tree::Text(text) => {
+            YamlTree::Text(text) => {
                 if let Some(found) = text.chars().find(|c| c.is_control() && *c != '\n') {
                     self.error(path, format!("contains {found:?}, which is not allowed"));
                 }
             }
-            Tree::List(items) => {
+            YamlTree::List(items) => {
                 self.count(path, items.len());
                 for (i, item) in items.iter().enumerate() {
                     self.texts(&format!("{path}[{i}]"), item);
                 }
             }
-            Tree::Map(entries) => {
+            YamlTree::Map(entries) => {
                 self.count(path, entries.len());
                 for (key, value) in entries {
                     let shown: String = key.chars().take(64).collect();
@@ -86,13 +86,13 @@ impl<'p> Lint<'p> {
                     self.texts(&path, value);
                 }
             }
-            Tree::Json(value) => {
+            YamlTree::Json(value) => {
                 let got = value.to_string().len();
                 if got > limit::PROFILE / 4 {
                     self.error(path, format!("is {got} bytes long, which is too long"));
                 }
             }
-            Tree::Flag(_) | Tree::Number(_) => {}
+            YamlTree::Flag(_) | YamlTree::Number(_) => {}
         }
     }
 

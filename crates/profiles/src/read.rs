@@ -6,7 +6,7 @@ use std::str::FromStr;
 use evermint_core::profile::Profile;
 
 use crate::finding::{Finding, Severity};
-use crate::yaml::{self, Node, Value};
+use crate::yaml::{self, YamlNode, YamlValue};
 
 /// One YAML document.
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ pub fn parse(text: &str) -> Vec<(Option<Profile>, Vec<Finding>)> {
         Ok(nodes) => nodes
             .iter()
             .map(|node| {
-                let mut reader = Reader::default();
+                let mut reader = ProfileReader::default();
                 (reader.profile(node), reader.findings)
             })
             .collect(),
@@ -57,8 +57,8 @@ pub fn parse(text: &str) -> Vec<(Option<Profile>, Vec<Finding>)> {
     }
 }
 
-fn document(node: &Node, check: impl Fn(&Profile) -> Vec<Finding>) -> Document {
-    let mut reader = Reader::default();
+fn document(node: &YamlNode, check: impl Fn(&Profile) -> Vec<Finding>) -> Document {
+    let mut reader = ProfileReader::default();
     let profile = reader.profile(node);
     let mut lints: Vec<Finding> = profile.iter().flat_map(crate::lint).collect();
     if lints.iter().all(|f| f.severity != Severity::Error) {
@@ -82,11 +82,11 @@ fn document(node: &Node, check: impl Fn(&Profile) -> Vec<Finding>) -> Document {
     findings.extend(lints);
     findings.sort_by_key(|f| f.line);
     let id = match &node.value {
-        Value::Map(entries) => entries
+        YamlValue::Map(entries) => entries
             .iter()
             .find(|(key, _)| key.text == "id")
             .and_then(|(_, value)| match &value.value {
-                Value::Scalar { text, .. } => Some(text.chars().take(64).collect()),
+                YamlValue::Scalar { text, .. } => Some(text.chars().take(64).collect()),
                 _ => None,
             })
             .unwrap_or_default(),
@@ -103,7 +103,7 @@ fn document(node: &Node, check: impl Fn(&Profile) -> Vec<Finding>) -> Document {
 
 /// Collects findings, and remembers the line of each field.
 #[derive(Default)]
-pub(crate) struct Reader {
+pub(crate) struct ProfileReader {
     pub(crate) findings: Vec<Finding>,
     lines: BTreeMap<String, usize>,
 }
@@ -112,7 +112,7 @@ pub(crate) struct Reader {
 pub(crate) struct Fields<'n> {
     path: String,
     pub(crate) line: usize,
-    entries: BTreeMap<&'n str, (usize, &'n Node)>,
+    entries: BTreeMap<&'n str, (usize, &'n YamlNode)>,
 }
 
 impl<'n> Fields<'n> {
@@ -121,7 +121,7 @@ impl<'n> Fields<'n> {
     }
 
     /// Removes and returns an entry, unless it is null.
-    pub(crate) fn take(&mut self, name: &str) -> Option<&'n Node> {
+    pub(crate) fn take(&mut self, name: &str) -> Option<&'n YamlNode> {
         let (_, node) = self.entries.remove(name)?;
         (!node.is_null()).then_some(node)
     }
@@ -143,7 +143,7 @@ fn join(path: &str, name: &str) -> String {
     }
 }
 
-impl Reader {
+impl ProfileReader {
     pub(crate) fn error(&mut self, line: usize, field: impl Into<String>, message: impl ToString) {
         self.findings.push(Finding {
             line: Some(line),
@@ -170,8 +170,8 @@ impl Reader {
     }
 
     /// The entries of a mapping.
-    pub(crate) fn fields<'n>(&mut self, path: &str, node: &'n Node) -> Option<Fields<'n>> {
-        let Value::Map(entries) = &node.value else {
+    pub(crate) fn fields<'n>(&mut self, path: &str, node: &'n YamlNode) -> Option<Fields<'n>> {
+        let YamlValue::Map(entries) = &node.value else {
             self.error(node.line, path, "must be a mapping");
             return None;
         };
@@ -197,9 +197,9 @@ impl Reader {
         }
     }
 
-    pub(crate) fn scalar<'n>(&mut self, path: &str, node: &'n Node) -> Option<&'n str> {
+    pub(crate) fn scalar<'n>(&mut self, path: &str, node: &'n YamlNode) -> Option<&'n str> {
         match &node.value {
-            Value::Scalar { text, .. } if !node.is_null() => Some(text),
+            YamlValue::Scalar { text, .. } if !node.is_null() => Some(text),
             _ => {
                 self.error(node.line, path, "must be a text");
                 None
@@ -241,11 +241,11 @@ impl Reader {
             return false;
         };
         match &node.value {
-            Value::Scalar {
+            YamlValue::Scalar {
                 text,
                 quoted: false,
             } if text == "true" => true,
-            Value::Scalar {
+            YamlValue::Scalar {
                 text,
                 quoted: false,
             } if text == "false" => false,
@@ -264,7 +264,7 @@ impl Reader {
     ) -> Option<T> {
         let node = fields.take(name)?;
         let number = match &node.value {
-            Value::Scalar {
+            YamlValue::Scalar {
                 text,
                 quoted: false,
             } => text.parse().ok(),
@@ -285,13 +285,13 @@ impl Reader {
         &mut self,
         fields: &mut Fields<'n>,
         name: &str,
-    ) -> Vec<(String, &'n Node)> {
+    ) -> Vec<(String, &'n YamlNode)> {
         let Some(node) = fields.take(name) else {
             return Vec::new();
         };
         let path = fields.path(name);
         match &node.value {
-            Value::List(items) => items
+            YamlValue::List(items) => items
                 .iter()
                 .enumerate()
                 .map(|(i, item)| {
@@ -309,7 +309,7 @@ impl Reader {
         &mut self,
         fields: &mut Fields<'_>,
         name: &str,
-        read: impl Fn(&mut Self, &str, &Node) -> Option<T>,
+        read: impl Fn(&mut Self, &str, &YamlNode) -> Option<T>,
     ) -> Vec<T> {
         let items = self.items(fields, name);
         items
@@ -364,11 +364,11 @@ impl Reader {
 }
 
 /// Converts a node to JSON, for fields that are only passed on.
-pub(crate) fn json(node: &Node) -> serde_json::Value {
+pub(crate) fn json(node: &YamlNode) -> serde_json::Value {
     match &node.value {
-        Value::Scalar { .. } if node.is_null() => serde_json::Value::Null,
-        Value::Scalar { text, quoted: true } => text.as_str().into(),
-        Value::Scalar { text, .. } => match text.as_str() {
+        YamlValue::Scalar { .. } if node.is_null() => serde_json::Value::Null,
+        YamlValue::Scalar { text, quoted: true } => text.as_str().into(),
+        YamlValue::Scalar { text, .. } => match text.as_str() {
             "true" => true.into(),
             "false" => false.into(),
             text => match text.parse::<i64>() {
@@ -376,8 +376,8 @@ pub(crate) fn json(node: &Node) -> serde_json::Value {
                 _ => text.into(),
             },
         },
-        Value::List(items) => items.iter().map(json).collect(),
-        Value::Map(entries) => entries
+        YamlValue::List(items) => items.iter().map(json).collect(),
+        YamlValue::Map(entries) => entries
             .iter()
             .map(|(key, node)| (key.text.clone(), json(node)))
             .collect(),

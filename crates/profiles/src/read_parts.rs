@@ -10,8 +10,8 @@ use evermint_core::profile::{
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 
 use crate::finding::{Finding, Severity};
-use crate::read::{Fields, Reader, json};
-use crate::yaml::Node;
+use crate::read::{Fields, ProfileReader, json};
+use crate::yaml::YamlNode;
 
 /// Fields of endpoints that are passed on unchanged.
 pub(crate) const POLICY: &[&str] = &[
@@ -42,8 +42,8 @@ fn material_name(strategy: Strategy, name: &str) -> &str {
     }
 }
 
-impl Reader {
-    pub(crate) fn profile(&mut self, node: &Node) -> Option<Profile> {
+impl ProfileReader {
+    pub(crate) fn profile(&mut self, node: &YamlNode) -> Option<Profile> {
         let mut f = self.fields("", node)?;
         let id = self.parse(&mut f, "id");
         if id.is_none() && !self.findings.iter().any(|f| f.error.field == "id") {
@@ -113,7 +113,7 @@ impl Reader {
             .collect()
     }
 
-    fn credential(&mut self, path: &str, node: &Node) -> Option<ProfileCredential> {
+    fn credential(&mut self, path: &str, node: &YamlNode) -> Option<ProfileCredential> {
         let mut f = self.fields(path, node)?;
         let credential = ProfileCredential {
             name: self.text(&mut f, "name"),
@@ -191,7 +191,7 @@ impl Reader {
         }
     }
 
-    fn refresh(&mut self, path: &str, node: &Node) -> Option<RefreshSpec> {
+    fn refresh(&mut self, path: &str, node: &YamlNode) -> Option<RefreshSpec> {
         let mut f = self.fields(path, node)?;
         let strategy = self.strategy(&mut f);
         let mut spec = RefreshSpec {
@@ -317,7 +317,7 @@ impl Reader {
         outputs
     }
 
-    fn material(&mut self, path: &str, node: &Node) -> Option<MaterialSpec> {
+    fn material(&mut self, path: &str, node: &YamlNode) -> Option<MaterialSpec> {
         let mut f = self.fields(path, node)?;
         let material = MaterialSpec {
             name: self.text(&mut f, "name"),
@@ -332,7 +332,7 @@ impl Reader {
         Some(material)
     }
 
-    fn config_key(&mut self, path: &str, node: &Node) -> Option<ConfigKey> {
+    fn config_key(&mut self, path: &str, node: &YamlNode) -> Option<ConfigKey> {
         let mut f = self.fields(path, node)?;
         let key = ConfigKey {
             name: self.text(&mut f, "name"),
@@ -370,7 +370,7 @@ impl Reader {
         }
     }
 
-    fn endpoint(&mut self, path: &str, node: &Node) -> Option<Endpoint> {
+    fn endpoint(&mut self, path: &str, node: &YamlNode) -> Option<Endpoint> {
         let mut f = self.fields(path, node)?;
         let mut ports: Vec<u16> = self.parsed(&mut f, "ports");
         let port: Option<u16> = self.number(&mut f, "port");
@@ -427,7 +427,7 @@ impl Reader {
         discovery
     }
 
-    fn api(&mut self, path: &str, node: &Node) -> Option<Api> {
+    fn api(&mut self, path: &str, node: &YamlNode) -> Option<Api> {
         let mut f = self.fields(path, node)?;
         let when_path = f.path("when");
         let when = f.take("when").and_then(|node| {
@@ -456,7 +456,7 @@ impl Reader {
         Some(api)
     }
 
-    fn token_grant(&mut self, path: &str, node: &Node) -> Option<TokenGrant> {
+    fn token_grant(&mut self, path: &str, node: &YamlNode) -> Option<TokenGrant> {
         let mut f = self.fields(path, node)?;
         let grant = TokenGrant {
             token_endpoint: self.text(&mut f, "token_endpoint"),

@@ -20,16 +20,16 @@ pub fn write_all<'a>(profiles: impl IntoIterator<Item = &'a Profile>) -> String 
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum Tree {
+pub(crate) enum YamlTree {
     Text(String),
     Flag(bool),
     Number(u64),
-    List(Vec<Tree>),
-    Map(Vec<(String, Tree)>),
+    List(Vec<YamlTree>),
+    Map(Vec<(String, YamlTree)>),
     Json(serde_json::Value),
 }
 
-impl Serialize for Tree {
+impl Serialize for YamlTree {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Text(text) => serializer.serialize_str(text),
@@ -56,55 +56,57 @@ impl Serialize for Tree {
 
 /// A mapping that omits empty values.
 #[derive(Default)]
-struct Entries(Vec<(String, Tree)>);
+struct YamlMapping(Vec<(String, YamlTree)>);
 
-impl Entries {
-    fn put(&mut self, name: &str, tree: Tree) {
+impl YamlMapping {
+    fn put(&mut self, name: &str, tree: YamlTree) {
         self.0.push((name.to_owned(), tree));
     }
 
     fn text(&mut self, name: &str, text: &str) {
         if !text.is_empty() {
-            self.put(name, Tree::Text(text.to_owned()));
+            self.put(name, YamlTree::Text(text.to_owned()));
         }
     }
 
     fn maybe(&mut self, name: &str, text: Option<&str>) {
         if let Some(text) = text {
-            self.put(name, Tree::Text(text.to_owned()));
+            self.put(name, YamlTree::Text(text.to_owned()));
         }
     }
 
     fn flag(&mut self, name: &str, flag: bool) {
         if flag {
-            self.put(name, Tree::Flag(true));
+            self.put(name, YamlTree::Flag(true));
         }
     }
 
     fn number(&mut self, name: &str, number: Option<u64>) {
         if let Some(number) = number {
-            self.put(name, Tree::Number(number));
+            self.put(name, YamlTree::Number(number));
         }
     }
 
     fn texts(&mut self, name: &str, texts: impl IntoIterator<Item = impl ToString>) {
-        let texts = texts.into_iter().map(|text| Tree::Text(text.to_string()));
+        let texts = texts
+            .into_iter()
+            .map(|text| YamlTree::Text(text.to_string()));
         self.list(name, texts.collect());
     }
 
-    fn list(&mut self, name: &str, items: Vec<Tree>) {
+    fn list(&mut self, name: &str, items: Vec<YamlTree>) {
         if !items.is_empty() {
-            self.put(name, Tree::List(items));
+            self.put(name, YamlTree::List(items));
         }
     }
 
     fn map<'a>(&mut self, name: &str, map: impl IntoIterator<Item = (&'a String, &'a String)>) {
         let entries: Vec<_> = map
             .into_iter()
-            .map(|(key, value)| (key.clone(), Tree::Text(value.clone())))
+            .map(|(key, value)| (key.clone(), YamlTree::Text(value.clone())))
             .collect();
         if !entries.is_empty() {
-            self.put(name, Tree::Map(entries));
+            self.put(name, YamlTree::Map(entries));
         }
     }
 
@@ -112,7 +114,7 @@ impl Entries {
     fn carried<'a>(&mut self, carried: impl IntoIterator<Item = (&'a String, &'a String)>) {
         for (name, json) in carried {
             let value = serde_json::from_str(json).unwrap_or(serde_json::Value::Null);
-            self.put(name, Tree::Json(value));
+            self.put(name, YamlTree::Json(value));
         }
     }
 
@@ -149,8 +151,8 @@ impl Entries {
     }
 }
 
-pub(crate) fn tree(profile: &Profile) -> Tree {
-    let mut e = Entries::default();
+pub(crate) fn tree(profile: &Profile) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("id", profile.id.as_str());
     e.texts("aliases", &profile.aliases);
     e.text("display_name", &profile.display_name);
@@ -165,18 +167,18 @@ pub(crate) fn tree(profile: &Profile) -> Tree {
         "endpoints",
         profile.endpoints.iter().map(endpoint).collect(),
     );
-    let mut discovery = Entries::default();
+    let mut discovery = YamlMapping::default();
     discovery.texts("credentials", &profile.discovery.credentials);
     let files = profile.discovery.files.iter().map(|file| {
-        let mut e = Entries::default();
+        let mut e = YamlMapping::default();
         e.text("env_var", &file.env_var);
         e.text("path", &file.path);
         e.text("kind", &file.kind);
-        Tree::Map(e.0)
+        YamlTree::Map(e.0)
     });
     discovery.list("files", files.collect());
     if !discovery.0.is_empty() {
-        e.put("discovery", Tree::Map(discovery.0));
+        e.put("discovery", YamlTree::Map(discovery.0));
     }
     if profile.inference == [Api::default()] {
         e.flag("inference_capable", true);
@@ -185,11 +187,11 @@ pub(crate) fn tree(profile: &Profile) -> Tree {
     }
     e.map("annotations", &profile.annotations);
     e.carried(&profile.carried);
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn credential(credential: &ProfileCredential) -> Tree {
-    let mut e = Entries::default();
+fn credential(credential: &ProfileCredential) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("name", &credential.name);
     e.text("description", &credential.description);
     e.texts("env_vars", &credential.env_vars);
@@ -202,11 +204,11 @@ fn credential(credential: &ProfileCredential) -> Tree {
     if let Some(grant) = &credential.token_grant {
         e.put("token_grant", token_grant(grant));
     }
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn refresh(spec: &RefreshSpec) -> Tree {
-    let mut e = Entries::default();
+fn refresh(spec: &RefreshSpec) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("strategy", spec.strategy.as_str());
     match &spec.token_url {
         TokenUrl::None => {}
@@ -216,10 +218,10 @@ fn refresh(spec: &RefreshSpec) -> Tree {
     e.texts("scopes", &spec.scopes);
     e.list("material", spec.material.iter().map(material).collect());
     let outputs = spec.outputs.iter().map(|(output, credential)| {
-        let mut e = Entries::default();
+        let mut e = YamlMapping::default();
         e.text("output", output);
         e.text("credential", credential);
-        Tree::Map(e.0)
+        YamlTree::Map(e.0)
     });
     e.list("additional_outputs", outputs.collect());
     e.number("refresh_before_seconds", spec.refresh_before_secs);
@@ -245,11 +247,11 @@ fn refresh(spec: &RefreshSpec) -> Tree {
         "login_lifetime_days",
         spec.login_lifetime_days.map(u64::from),
     );
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn material(material: &MaterialSpec) -> Tree {
-    let mut e = Entries::default();
+fn material(material: &MaterialSpec) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("name", &material.name);
     e.texts("aliases", &material.aliases);
     e.text("description", &material.description);
@@ -257,11 +259,11 @@ fn material(material: &MaterialSpec) -> Tree {
     e.flag("secret", material.secret);
     e.format(&material.format);
     e.maybe("default", material.default.as_deref());
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn config_key(key: &ConfigKey) -> Tree {
-    let mut e = Entries::default();
+fn config_key(key: &ConfigKey) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("name", &key.name);
     e.texts("aliases", &key.aliases);
     e.text("description", &key.description);
@@ -269,16 +271,16 @@ fn config_key(key: &ConfigKey) -> Tree {
     e.format(&key.format);
     e.maybe("default", key.default.as_deref());
     e.texts("env_vars", &key.env_vars);
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn endpoint(endpoint: &Endpoint) -> Tree {
-    let mut e = Entries::default();
+fn endpoint(endpoint: &Endpoint) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("host", &endpoint.host);
     match endpoint.ports.as_slice() {
         [port] => e.number("port", Some(u64::from(*port))),
         ports => {
-            let ports = ports.iter().map(|port| Tree::Number(u64::from(*port)));
+            let ports = ports.iter().map(|port| YamlTree::Number(u64::from(*port)));
             e.list("ports", ports.collect());
         }
     }
@@ -294,22 +296,22 @@ fn endpoint(endpoint: &Endpoint) -> Tree {
     e.flag("request_body_credential_rewrite", endpoint.body_rewrite);
     e.flag("allow_uninspected_credentials", endpoint.uninspected);
     let statuses = endpoint.refused_statuses.iter().copied();
-    let statuses = statuses.map(|status| Tree::Number(status.into()));
+    let statuses = statuses.map(|status| YamlTree::Number(status.into()));
     e.list("refused_statuses", statuses.collect());
     e.carried(&endpoint.policy);
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn api(api: &Api) -> Tree {
-    let mut e = Entries::default();
+fn api(api: &Api) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.texts("models", &api.models);
     let when = api.when.iter().map(|(name, values)| {
-        let values = values.iter().map(|value| Tree::Text(value.clone()));
-        (name.clone(), Tree::List(values.collect()))
+        let values = values.iter().map(|value| YamlTree::Text(value.clone()));
+        (name.clone(), YamlTree::List(values.collect()))
     });
     let when: Vec<_> = when.collect();
     if !when.is_empty() {
-        e.put("when", Tree::Map(when));
+        e.put("when", YamlTree::Map(when));
     }
     e.text("base_url", &api.base_url);
     e.texts("base_url_from", &api.base_url_from);
@@ -320,11 +322,11 @@ fn api(api: &Api) -> Tree {
     e.flag("model_in_path", api.model_in_path);
     e.maybe("request_path", api.request_path.as_deref());
     e.text("default_model", &api.default_model);
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }
 
-fn token_grant(grant: &TokenGrant) -> Tree {
-    let mut e = Entries::default();
+fn token_grant(grant: &TokenGrant) -> YamlTree {
+    let mut e = YamlMapping::default();
     e.text("token_endpoint", &grant.token_endpoint);
     e.text("audience", &grant.audience);
     e.text("jwt_svid_audience", &grant.jwt_svid_audience);
@@ -337,14 +339,14 @@ fn token_grant(grant: &TokenGrant) -> Tree {
             .filter(|n| *n > 0),
     );
     let overrides = grant.audience_overrides.iter().map(|one| {
-        let mut e = Entries::default();
+        let mut e = YamlMapping::default();
         e.text("host", &one.host);
         e.number("port", (one.port != 0).then_some(u64::from(one.port)));
         e.text("path", &one.path);
         e.text("audience", &one.audience);
         e.texts("scopes", &one.scopes);
-        Tree::Map(e.0)
+        YamlTree::Map(e.0)
     });
     e.list("audience_overrides", overrides.collect());
-    Tree::Map(e.0)
+    YamlTree::Map(e.0)
 }

@@ -19,16 +19,16 @@ pub const DOCUMENTS_MAX: usize = 64;
 
 /// A value with its line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Node {
+pub struct YamlNode {
     /// The line where it begins, from 1.
     pub line: usize,
     /// The parsed content.
-    pub value: Value,
+    pub value: YamlValue,
 }
 
 /// A parsed value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Value {
+pub enum YamlValue {
     /// A text, number, boolean or null, not interpreted yet.
     Scalar {
         /// The text without quotes and escapes.
@@ -37,39 +37,39 @@ pub enum Value {
         quoted: bool,
     },
     /// A sequence.
-    List(Vec<Node>),
+    List(Vec<YamlNode>),
     /// A mapping in the order of the text. Keys are scalars.
-    Map(Vec<(Key, Node)>),
+    Map(Vec<(YamlKey, YamlNode)>),
 }
 
 /// A key of a mapping.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Key {
+pub struct YamlKey {
     /// The line of the key.
     pub line: usize,
     /// The text of the key.
     pub text: String,
 }
 
-impl Node {
+impl YamlNode {
     /// Whether the value is missing (`key:`) or null.
     pub fn is_null(&self) -> bool {
-        matches!(&self.value, Value::Scalar { text, quoted: false }
+        matches!(&self.value, YamlValue::Scalar { text, quoted: false }
             if matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL"))
     }
 }
 
 /// A collection whose end was not parsed yet.
 enum Open {
-    List(usize, Vec<Node>),
-    Map(usize, Vec<(Key, Node)>, Option<Key>),
+    List(usize, Vec<YamlNode>),
+    Map(usize, Vec<(YamlKey, YamlNode)>, Option<YamlKey>),
 }
 
 /// Parses all documents of a text, except for empty ones.
 ///
 /// # Errors
 /// The first syntax error or exceeded limit.
-pub fn documents(text: &str) -> Result<Vec<Node>, Finding> {
+pub fn documents(text: &str) -> Result<Vec<YamlNode>, Finding> {
     let refuse = |line: Option<usize>, message: String| Finding {
         line,
         ..Finding::new(Severity::Error, "", message)
@@ -118,9 +118,9 @@ pub fn documents(text: &str) -> Result<Vec<Node>, Finding> {
                 stack.push(Open::Map(line, Vec::new(), None));
                 None
             }
-            Event::Scalar(text, style, ..) => Some(Node {
+            Event::Scalar(text, style, ..) => Some(YamlNode {
                 line,
-                value: Value::Scalar {
+                value: YamlValue::Scalar {
                     text: text.into_owned(),
                     quoted: style != ScalarStyle::Plain,
                 },
@@ -141,13 +141,13 @@ pub fn documents(text: &str) -> Result<Vec<Node>, Finding> {
             None => documents.push(node),
             Some(Open::List(_, items)) => items.push(node),
             Some(Open::Map(_, entries, key @ None)) => {
-                let Value::Scalar { text, .. } = node.value else {
+                let YamlValue::Scalar { text, .. } = node.value else {
                     return Err(refuse("contains a key that is not text"));
                 };
                 if entries.iter().any(|(key, _)| key.text == text) {
                     return Err(refuse("is a duplicate key"));
                 }
-                *key = Some(Key { line, text });
+                *key = Some(YamlKey { line, text });
             }
             Some(Open::Map(_, entries, key)) => {
                 entries.extend(key.take().map(|key| (key, node)));
@@ -162,15 +162,15 @@ pub fn documents(text: &str) -> Result<Vec<Node>, Finding> {
 
 const MARKED: &str = "contains an anchor (&name) or a tag (!name), which is not allowed";
 
-fn close(open: Open) -> Node {
+fn close(open: Open) -> YamlNode {
     match open {
-        Open::List(line, items) => Node {
+        Open::List(line, items) => YamlNode {
             line,
-            value: Value::List(items),
+            value: YamlValue::List(items),
         },
-        Open::Map(line, entries, _) => Node {
+        Open::Map(line, entries, _) => YamlNode {
             line,
-            value: Value::Map(entries),
+            value: YamlValue::Map(entries),
         },
     }
 }
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_blow_up_is_refused() {
+    fn yaml_that_could_exhaust_memory_is_refused() {
         check("a: &x 1\nb: *x\n", Some(1), "anchor");
         check("a: 1\nb: !!str 2\n", Some(2), "tag");
         check(&"[".repeat(DEPTH_MAX + 1), Some(1), "nested too deeply");
@@ -216,11 +216,11 @@ mod tests {
     fn every_document_is_given_with_the_lines_of_its_values() {
         let all = documents("---\n---\na: 1\nb:\n  - 'x'\n  - null\n---\nc\n").unwrap();
         assert_eq!(all.len(), 2);
-        let Value::Map(entries) = &all[0].value else {
+        let YamlValue::Map(entries) = &all[0].value else {
             panic!("{all:?}")
         };
         assert_eq!((entries[1].0.line, entries[1].1.line), (4, 5));
-        let Value::List(items) = &entries[1].1.value else {
+        let YamlValue::List(items) = &entries[1].1.value else {
             panic!("{all:?}")
         };
         assert!(!items[0].is_null() && items[1].is_null());

@@ -365,7 +365,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn what_is_written_is_read_back_as_it_was(profile in profile()) {
+    fn a_written_profile_is_read_back_unchanged(profile in profile()) {
         let text = write(&profile);
         prop_assert_eq!(parsed(&text), profile, "{}", text);
     }

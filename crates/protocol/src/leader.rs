@@ -38,7 +38,7 @@ struct Leadership {
     tickets: BTreeMap<CredentialId, OpenTicket>,
     /// The same tickets, ordered by the time at which their expiry is proposed.
     expiries: BTreeSet<(MonoMs, CredentialId)>,
-    replicas: BTreeMap<ReplicaId, Member>,
+    replicas: BTreeMap<ReplicaId, MemberState>,
     /// The newest placement version that was applied.
     placement: u64,
     /// The placement version on which the newest assignment was based, and the time of its proposal.
@@ -55,7 +55,7 @@ struct OpenTicket {
 
 /// The state of a replica according to its heartbeats.
 #[derive(Clone, Copy, Debug)]
-struct Member {
+struct MemberState {
     /// `None` before its first heartbeat to this leader.
     session: Option<SessionId>,
     /// The previous session, to ignore its delayed heartbeats.
@@ -66,7 +66,7 @@ struct Member {
 }
 
 /// Whether a replica may own shards.
-enum Health {
+enum ShardEligibility {
     /// It may own shards in this session.
     Healthy(SessionId),
     /// No heartbeat yet: it keeps its shards until the timeout.
@@ -75,15 +75,15 @@ enum Health {
     Unavailable,
 }
 
-impl Member {
-    fn health(&self, now: MonoMs, lost_after: Duration) -> Health {
+impl MemberState {
+    fn health(&self, now: MonoMs, lost_after: Duration) -> ShardEligibility {
         if now.since(self.heartbeat) >= lost_after {
-            return Health::Unavailable;
+            return ShardEligibility::Unavailable;
         }
         match self.session {
-            None => Health::Unknown,
-            Some(session) if self.eligible => Health::Healthy(session),
-            Some(_) => Health::Unavailable,
+            None => ShardEligibility::Unknown,
+            Some(session) if self.eligible => ShardEligibility::Healthy(session),
+            Some(_) => ShardEligibility::Unavailable,
         }
     }
 }
@@ -130,7 +130,7 @@ impl Leader {
             Some(m) => m.session,
             None => None,
         };
-        let member = Member {
+        let member = MemberState {
             session: Some(session),
             previous,
             eligible,
@@ -192,7 +192,7 @@ impl Leadership {
             self.wake_at(now);
         }
         for id in state.replicas.keys() {
-            self.replicas.entry(*id).or_insert(Member {
+            self.replicas.entry(*id).or_insert(MemberState {
                 session: None,
                 previous: None,
                 eligible: false,
@@ -285,14 +285,14 @@ impl Leadership {
         let mut fit = BTreeMap::new();
         for (replica, member) in &self.replicas {
             match member.health(now, lost_after) {
-                Health::Healthy(session) => {
+                ShardEligibility::Healthy(session) => {
                     fit.insert(*replica, session);
                     candidates.insert(*replica, session);
                 }
-                Health::Unknown => {
+                ShardEligibility::Unknown => {
                     candidates.insert(*replica, SessionId(0));
                 }
-                Health::Unavailable => {}
+                ShardEligibility::Unavailable => {}
             }
         }
         if fit.is_empty() {

@@ -11,7 +11,7 @@
 //! | [`membership`] | changes Raft's membership step by step |
 //! | [`voters`] | selects the voters; the other replicas are standbys |
 //! | [`revoker::Revoker`] | revokes the tokens of one credential at the issuer |
-//! | [`refusals::Refusals`] | counts refused calls for the audit trail |
+//! | [`refusals::DeniedCallGroups`] | counts refused calls for the audit trail |
 //! | [`reader`] | decides whether this replica may answer a read |
 //! | [`clock::ClusterClock`] | computes the cluster time |
 //! | [`deadline::Deadline`] | measures the time limit of a ticket on all clocks |

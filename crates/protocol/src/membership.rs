@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use evermint_core::id::ReplicaId;
 use evermint_core::state::State;
 
-use crate::voters::{Health, Members, check_removal, chosen_voters, next_voters};
+use crate::voters::{RegisteredReplicas, VoterHealth, check_removal, chosen_voters, next_voters};
 
 /// One change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum MembershipStep {
     /// Replicate to the replica at this address, without a vote.
     AddLearner(ReplicaId, String),
     /// Make exactly these replicas the voters.
@@ -38,40 +38,44 @@ pub fn next_step(
     state: &State,
     leader: ReplicaId,
     membership: &Membership,
-    health: &Members,
-) -> Option<Step> {
+    health: &RegisteredReplicas,
+) -> Option<MembershipStep> {
     if let [_, next] = &membership.voters[..] {
-        return Some(Step::SetVoters(next.clone()));
+        return Some(MembershipStep::SetVoters(next.clone()));
     }
     let voters = membership.voters.first()?;
     let registered = &state.replicas;
     let nodes = &membership.nodes;
     if let Some(replica) = registered.values().find(|r| !nodes.contains_key(&r.id)) {
-        return Some(Step::AddLearner(replica.id, replica.peer_address.clone()));
+        return Some(MembershipStep::AddLearner(
+            replica.id,
+            replica.peer_address.clone(),
+        ));
     }
     let next = match state.meta.voters.is_empty() {
         true => next_voters(leader, voters, health),
         false => chosen_voters(&state.meta.voters, voters, health),
     };
     if let Some(next) = next {
-        return Some(Step::SetVoters(next));
+        return Some(MembershipStep::SetVoters(next));
     }
-    let is = |id: &ReplicaId, what: fn(Health) -> bool| health.get(id).is_some_and(|h| what(*h));
+    let is =
+        |id: &ReplicaId, what: fn(VoterHealth) -> bool| health.get(id).is_some_and(|h| what(*h));
     // A replica that moved to this address did not join there, and replaces no other one.
     let is_replaced = |id: ReplicaId, address: &str| {
         let mut others = nodes.iter().filter(|(other, _)| **other != id);
-        others.any(|(other, joined_at)| joined_at == address && is(other, Health::answers))
+        others.any(|(other, joined_at)| joined_at == address && is(other, VoterHealth::answers))
     };
     if let Some(replaced) = registered.values().find(|r| {
-        is(&r.id, |h| h == Health::Lost)
+        is(&r.id, |h| h == VoterHealth::Lost)
             && is_replaced(r.id, &r.peer_address)
             && check_removal(leader, voters, health, r.id).is_ok()
     }) {
-        return Some(Step::RemoveReplica(replaced.id));
+        return Some(MembershipStep::RemoveReplica(replaced.id));
     }
     let is_stray = |id: &ReplicaId| !voters.contains(id) && !registered.contains_key(id);
     let stray: BTreeSet<_> = nodes.keys().copied().filter(is_stray).collect();
-    (!stray.is_empty()).then_some(Step::DropLearners(stray))
+    (!stray.is_empty()).then_some(MembershipStep::DropLearners(stray))
 }
 
 /// The feature level that every registered replica supports, if it is higher than the cluster's. `supported` is
@@ -88,7 +92,7 @@ pub fn next_feature_level(
 mod tests {
     use std::sync::Arc;
 
-    use Health::{Lost, Silent, Stable};
+    use VoterHealth::{Lost, Silent, Stable};
     use evermint_core::id::InstallationId;
     use evermint_core::state::Replica;
     use evermint_core::time::UnixMs;
@@ -120,8 +124,8 @@ mod tests {
         what: &str,
         registered: &[(u64, &str)],
         (voters, nodes): (&[&[u64]], &[(u64, &str)]),
-        health: &[(u64, Health)],
-        step: Option<Step>,
+        health: &[(u64, VoterHealth)],
+        step: Option<MembershipStep>,
     ) {
         let nodes = nodes
             .iter()
@@ -156,7 +160,7 @@ mod tests {
             &ABC[..2],
             (&[&[1]], &ABC[..1]),
             &stable[..2],
-            Some(Step::AddLearner(ReplicaId(2), "b".to_owned())),
+            Some(MembershipStep::AddLearner(ReplicaId(2), "b".to_owned())),
         );
         check(
             "and stays one",
@@ -170,28 +174,28 @@ mod tests {
             &ABC,
             (&[&[1]], &ABC),
             &stable,
-            Some(Step::SetVoters(set(&[1, 2, 3]))),
+            Some(MembershipStep::SetVoters(set(&[1, 2, 3]))),
         );
         check(
             "a change that was interrupted is completed",
             &ABC,
             (&[&[1], &[1, 2, 3]], &ABC),
             &[],
-            Some(Step::SetVoters(set(&[1, 2, 3]))),
+            Some(MembershipStep::SetVoters(set(&[1, 2, 3]))),
         );
         check(
             "a removed replica loses its vote",
             &ABC[..2],
             (&[&[1, 2, 3]], &ABC),
             &stable[..2],
-            Some(Step::SetVoters(set(&[1]))),
+            Some(MembershipStep::SetVoters(set(&[1]))),
         );
         check(
             "and is then dropped",
             &ABC[..2],
             (&[&[1]], &ABC),
             &stable[..2],
-            Some(Step::DropLearners(set(&[3]))),
+            Some(MembershipStep::DropLearners(set(&[3]))),
         );
     }
 
@@ -201,7 +205,7 @@ mod tests {
         let health = |third| [(1, Stable), (2, Stable), (3, third), (4, Stable)];
         let before: (&[&[u64]], _) = (&[&[1, 2, 3]], &all[..]);
         check("not yet lost", &all, before, &health(Silent), None);
-        let next = Some(Step::SetVoters(set(&[1, 2, 4])));
+        let next = Some(MembershipStep::SetVoters(set(&[1, 2, 4])));
         check("lost", &all, before, &health(Lost), next);
         let after: (&[&[u64]], _) = (&[&[1, 2, 4]], &all[..]);
         check(
@@ -209,7 +213,7 @@ mod tests {
             &all,
             after,
             &health(Lost),
-            Some(Step::RemoveReplica(ReplicaId(3))),
+            Some(MembershipStep::RemoveReplica(ReplicaId(3))),
         );
     }
 
@@ -224,7 +228,7 @@ mod tests {
             (4, Lost),
             (5, Stable),
         ];
-        let step = Some(Step::RemoveReplica(ReplicaId(4)));
+        let step = Some(MembershipStep::RemoveReplica(ReplicaId(4)));
         check("five voters, four machines", &all, before, &health, step);
     }
 

@@ -232,7 +232,7 @@ struct Flight {
 /// The stage of the mint cycle. Backoff after issuer errors, doubt and stopped refreshes are part of
 /// the replicated state; see [`Credential::due`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stage {
+enum OwnerStage {
     /// No mint is running.
     Waiting,
     /// The ticket was requested.
@@ -251,7 +251,7 @@ enum Stage {
     Unsettled(TicketId, Command),
 }
 
-impl Stage {
+impl OwnerStage {
     /// The attempt that has or requests a ticket.
     fn flight(&self) -> Option<&Flight> {
         match self {
@@ -272,7 +272,7 @@ pub struct Owner {
     me: Identity,
     /// The credential's journal entry on disk, or the one being written.
     journal: Option<JournalEntry>,
-    stage: Stage,
+    stage: OwnerStage,
     /// Facts before this position are outdated: they lack the results of this replica's commands.
     min_position: Position,
     /// How far the cluster clock was ahead of the leader's stamp at the newest grant. If a leader's
@@ -295,7 +295,7 @@ impl Owner {
             credential,
             me,
             journal,
-            stage: Stage::Waiting,
+            stage: OwnerStage::Waiting,
             min_position: Position(0),
             clock_lead: Duration::ZERO,
             failures: 0,
@@ -308,7 +308,7 @@ impl Owner {
     /// Whether the state machine may be dropped: another replica owns the shard, and nothing is left to
     /// settle here.
     pub fn is_done(&self, facts: &Facts) -> bool {
-        self.stage == Stage::Waiting
+        self.stage == OwnerStage::Waiting
             && facts.owned.is_none()
             && facts.position >= self.min_position
             && self.unsettled(facts).is_none()
@@ -320,7 +320,9 @@ impl Owner {
         self.is_queued
             || matches!(
                 self.stage,
-                Stage::Requesting(_) | Stage::GrantUnknown(_) | Stage::JournalingRequest(_)
+                OwnerStage::Requesting(_)
+                    | OwnerStage::GrantUnknown(_)
+                    | OwnerStage::JournalingRequest(_)
             )
     }
 
@@ -345,40 +347,41 @@ impl Owner {
             self.clock_lead = clock_lead;
         }
         self.is_queued = false;
-        let stage = std::mem::replace(&mut self.stage, Stage::Waiting);
+        let stage = std::mem::replace(&mut self.stage, OwnerStage::Waiting);
         self.stage = match (stage, event) {
             // Request a ticket. If a request that was given up is granted later, the ticket is abandoned in the
             // stage `Waiting`, because the journal has no entry for it.
-            (Stage::Requesting(flight), Event::Proposed(Ok(answer))) => {
+            (OwnerStage::Requesting(flight), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
                     Ok(Done::Granted { attempt }) if attempt == flight.attempt => {
                         self.journal_sending(flight, now, facts, &mut out)
                     }
-                    Ok(_) | Err(_) => self.back_off(mono, flight.ticket, Stage::Waiting),
+                    Ok(_) | Err(_) => self.back_off(mono, flight.ticket, OwnerStage::Waiting),
                 }
             }
-            (Stage::Requesting(flight), Event::Proposed(Err(ProposeError::Unavailable(_)))) => {
-                self.back_off(mono, flight.ticket, Stage::Waiting)
+            (
+                OwnerStage::Requesting(flight),
+                Event::Proposed(Err(ProposeError::Unavailable(_))),
+            ) => self.back_off(mono, flight.ticket, OwnerStage::Waiting),
+            (OwnerStage::Requesting(flight), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
+                self.back_off(mono, flight.ticket, OwnerStage::GrantUnknown(flight))
             }
-            (Stage::Requesting(flight), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
-                self.back_off(mono, flight.ticket, Stage::GrantUnknown(flight))
-            }
-            (Stage::GrantUnknown(flight), Event::Changed | Event::Woken) => {
+            (OwnerStage::GrantUnknown(flight), Event::Changed | Event::Woken) => {
                 if facts.is_current(flight.ticket) {
                     self.min_position = self.min_position.max(facts.position);
                     self.journal_sending(flight, now, facts, &mut out)
                 } else if flight.is_over(now, facts) {
-                    Stage::Waiting
+                    OwnerStage::Waiting
                 } else if mono >= self.retry_at {
                     self.request(flight, &mut out)
                 } else {
-                    Stage::GrantUnknown(flight)
+                    OwnerStage::GrantUnknown(flight)
                 }
             }
 
             // Run the mint.
-            (Stage::JournalingRequest(flight), Event::Journalled(Ok(()))) => {
+            (OwnerStage::JournalingRequest(flight), Event::Journalled(Ok(()))) => {
                 match self.ready(&flight, now, facts) {
                     Some(credential) => {
                         self.failures = 0;
@@ -388,17 +391,17 @@ impl Owner {
                             credential,
                         }));
                         let aborted = false;
-                        Stage::Minting { flight, aborted }
+                        OwnerStage::Minting { flight, aborted }
                     }
                     None => self.abandon(flight.ticket, &mut out),
                 }
             }
-            (Stage::JournalingRequest(flight), Event::Journalled(Err(JournalFailed))) => {
+            (OwnerStage::JournalingRequest(flight), Event::Journalled(Err(JournalFailed))) => {
                 let next = self.abandon(flight.ticket, &mut out);
                 self.back_off(mono, flight.ticket, next)
             }
             (
-                Stage::Minting {
+                OwnerStage::Minting {
                     flight,
                     aborted: false,
                 },
@@ -406,9 +409,9 @@ impl Owner {
             ) if facts.reconfigured(&flight) && !facts.revoked.contains(&flight.ticket) => {
                 out.push(Action::AbortMint);
                 let aborted = true;
-                Stage::Minting { flight, aborted }
+                OwnerStage::Minting { flight, aborted }
             }
-            (Stage::Minting { flight, .. }, Event::Minted(Err(failure))) => {
+            (OwnerStage::Minting { flight, .. }, Event::Minted(Err(failure))) => {
                 let credential = self.credential.clone();
                 let ticket = flight.ticket;
                 let end = Command::FailMint(FailMint {
@@ -418,40 +421,40 @@ impl Owner {
                 });
                 self.settle(ticket, end, &mut out)
             }
-            (Stage::Minting { flight, .. }, Event::Minted(Ok(mint))) => {
+            (OwnerStage::Minting { flight, .. }, Event::Minted(Ok(mint))) => {
                 self.record(flight.ticket, Progress::Response(mint.clone()), &mut out);
-                Stage::JournalingResponse(flight, mint)
+                OwnerStage::JournalingResponse(flight, mint)
             }
 
             // Commit the outcome. After a disk error, the result exists only in memory, so commit it anyway.
-            (Stage::JournalingResponse(flight, mint), Event::Journalled(_)) => {
+            (OwnerStage::JournalingResponse(flight, mint), Event::Journalled(_)) => {
                 let end = mint.commit(self.credential.clone(), flight.ticket);
                 self.settle(flight.ticket, end, &mut out)
             }
-            (Stage::Settling(ticket, _), Event::Proposed(Ok(answer))) => {
+            (OwnerStage::Settling(ticket, _), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
-                    Ok(_) => Stage::Waiting,
-                    Err(_) => self.back_off(mono, ticket, Stage::Waiting),
+                    Ok(_) => OwnerStage::Waiting,
+                    Err(_) => self.back_off(mono, ticket, OwnerStage::Waiting),
                 }
             }
-            (Stage::Settling(ticket, end), Event::Proposed(Err(_))) => {
-                self.back_off(mono, ticket, Stage::Unsettled(ticket, end))
+            (OwnerStage::Settling(ticket, end), Event::Proposed(Err(_))) => {
+                self.back_off(mono, ticket, OwnerStage::Unsettled(ticket, end))
             }
-            (Stage::Unsettled(ticket, end), Event::Changed | Event::Woken) => {
+            (OwnerStage::Unsettled(ticket, end), Event::Changed | Event::Woken) => {
                 if facts.position >= self.min_position && !facts.is_open(ticket) {
-                    Stage::Waiting
+                    OwnerStage::Waiting
                 } else if mono >= self.retry_at {
                     self.settle(ticket, end, &mut out)
                 } else {
-                    Stage::Unsettled(ticket, end)
+                    OwnerStage::Unsettled(ticket, end)
                 }
             }
 
             // The event is irrelevant in this stage.
             (stage, _) => stage,
         };
-        if self.stage == Stage::Waiting {
+        if self.stage == OwnerStage::Waiting {
             self.start_due(now, facts, fresh, &mut out);
         }
         self.set_timer(now, facts, &mut out);
@@ -498,7 +501,7 @@ impl Owner {
     }
 
     /// Requests a ticket.
-    fn request(&self, flight: Flight, out: &mut Vec<Action>) -> Stage {
+    fn request(&self, flight: Flight, out: &mut Vec<Action>) -> OwnerStage {
         out.push(Action::Propose(Command::GrantTicket(GrantTicket {
             credential: self.credential.clone(),
             ticket: flight.ticket,
@@ -511,7 +514,7 @@ impl Owner {
             reason: flight.reason,
             budget_ms: millis(flight.deadline.budget),
         })));
-        Stage::Requesting(flight)
+        OwnerStage::Requesting(flight)
     }
 
     /// Writes `sending` to the journal after the ticket was granted.
@@ -521,12 +524,12 @@ impl Owner {
         now: Now,
         facts: &Facts,
         out: &mut Vec<Action>,
-    ) -> Stage {
+    ) -> OwnerStage {
         if self.ready(&flight, now, facts).is_none() {
             return self.abandon(flight.ticket, out);
         }
         self.record(flight.ticket, Progress::Sending, out);
-        Stage::JournalingRequest(flight)
+        OwnerStage::JournalingRequest(flight)
     }
 
     /// The credential, if the request may still be sent.
@@ -537,7 +540,7 @@ impl Owner {
     }
 
     /// Ends a ticket under which no request was sent.
-    fn abandon(&self, ticket: TicketId, out: &mut Vec<Action>) -> Stage {
+    fn abandon(&self, ticket: TicketId, out: &mut Vec<Action>) -> OwnerStage {
         let credential = self.credential.clone();
         self.settle(
             ticket,
@@ -546,9 +549,9 @@ impl Owner {
         )
     }
 
-    fn settle(&self, ticket: TicketId, end: Command, out: &mut Vec<Action>) -> Stage {
+    fn settle(&self, ticket: TicketId, end: Command, out: &mut Vec<Action>) -> OwnerStage {
         out.push(Action::Propose(end.clone()));
-        Stage::Settling(ticket, end)
+        OwnerStage::Settling(ticket, end)
     }
 
     fn record(&mut self, ticket: TicketId, progress: Progress, out: &mut Vec<Action>) {
@@ -564,9 +567,9 @@ impl Owner {
 
     /// Delays the next proposal with exponential backoff. The random ticket id adds jitter, so that
     /// owners that failed together do not retry together.
-    fn back_off(&mut self, now: MonoMs, ticket: TicketId, next: Stage) -> Stage {
+    fn back_off(&mut self, now: MonoMs, ticket: TicketId, next: OwnerStage) -> OwnerStage {
         let longest = match &next {
-            Stage::Unsettled(_, Command::CommitMint(_)) => COMMIT_BACKOFF_MAX,
+            OwnerStage::Unsettled(_, Command::CommitMint(_)) => COMMIT_BACKOFF_MAX,
             _ => BACKOFF_MAX,
         };
         let full = BACKOFF_MIN
@@ -582,26 +585,26 @@ impl Owner {
     fn set_timer(&mut self, now: Now, facts: &Facts, out: &mut Vec<Action>) {
         let mono = now.clocks.mono;
         let wake = match &self.stage {
-            Stage::Waiting if facts.position < self.min_position => Some(mono + LAG_POLL),
-            Stage::Waiting if self.unsettled(facts).is_some() => Some(self.retry_at),
-            Stage::Waiting if self.is_queued => None,
-            Stage::Waiting => facts
+            OwnerStage::Waiting if facts.position < self.min_position => Some(mono + LAG_POLL),
+            OwnerStage::Waiting if self.unsettled(facts).is_some() => Some(self.retry_at),
+            OwnerStage::Waiting if self.is_queued => None,
+            OwnerStage::Waiting => facts
                 .owned
                 .and(facts.credential.as_ref())
                 .and_then(|c| c.due())
                 .map(|(due, _)| (due + self.clock_lead).since(now.cluster))
                 .map(|left| left.max(facts.recovery_grace.saturating_sub(now.in_touch)))
                 .map(|left| self.retry_at.max(mono + left)),
-            Stage::GrantUnknown(flight) => {
+            OwnerStage::GrantUnknown(flight) => {
                 let end = mono + flight.deadline.remaining(now.clocks);
                 Some(self.retry_at.min(end))
             }
-            Stage::Unsettled(..) => Some(self.retry_at),
-            Stage::Requesting(_)
-            | Stage::JournalingRequest(_)
-            | Stage::Minting { .. }
-            | Stage::JournalingResponse(..)
-            | Stage::Settling(..) => None,
+            OwnerStage::Unsettled(..) => Some(self.retry_at),
+            OwnerStage::Requesting(_)
+            | OwnerStage::JournalingRequest(_)
+            | OwnerStage::Minting { .. }
+            | OwnerStage::JournalingResponse(..)
+            | OwnerStage::Settling(..) => None,
         };
         if let Some(at) = wake.filter(|_| wake != self.wake) {
             out.push(Action::WakeAt(at));

@@ -97,7 +97,7 @@ fn is_settled((at, _): &(MonoMs, Position), now: MonoMs) -> bool {
 
 /// The decision about a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum ReadDecision {
     /// Answer it now.
     Serve,
     /// Wait until this position is applied, with a timeout: the reader has seen it on another replica.
@@ -124,12 +124,12 @@ pub fn admit(
     staleness: Option<Duration>,
     min_generation: Option<Position>,
     max_staleness: Duration,
-) -> Admission {
+) -> ReadDecision {
     match (staleness, min_generation) {
-        (None, _) => Admission::Refuse(Unfit::NeverCaughtUp),
-        (Some(stale), _) if stale > max_staleness => Admission::Refuse(Unfit::CutOff(stale)),
-        (Some(_), Some(seen)) if seen > applied => Admission::WaitFor(seen),
-        (Some(_), _) => Admission::Serve,
+        (None, _) => ReadDecision::Refuse(Unfit::NeverCaughtUp),
+        (Some(stale), _) if stale > max_staleness => ReadDecision::Refuse(Unfit::CutOff(stale)),
+        (Some(_), Some(seen)) if seen > applied => ReadDecision::WaitFor(seen),
+        (Some(_), _) => ReadDecision::Serve,
     }
 }
 
@@ -144,27 +144,27 @@ mod tests {
         let second = Some(Duration::from_secs(1));
         let at = |n| Some(Position(n));
         for (what, staleness, seen, admission) in [
-            ("a first read", second, None, Admission::Serve),
-            ("an older reader", second, at(6), Admission::Serve),
-            ("an equal reader", second, at(7), Admission::Serve),
+            ("a first read", second, None, ReadDecision::Serve),
+            ("an older reader", second, at(6), ReadDecision::Serve),
+            ("an equal reader", second, at(7), ReadDecision::Serve),
             (
                 "a reader ahead",
                 second,
                 at(8),
-                Admission::WaitFor(Position(8)),
+                ReadDecision::WaitFor(Position(8)),
             ),
-            ("just in time", Some(MINUTE), at(7), Admission::Serve),
+            ("just in time", Some(MINUTE), at(7), ReadDecision::Serve),
             (
                 "cut off, even for a reader behind",
                 Some(MINUTE * 2),
                 at(1),
-                Admission::Refuse(Unfit::CutOff(MINUTE * 2)),
+                ReadDecision::Refuse(Unfit::CutOff(MINUTE * 2)),
             ),
             (
                 "never in touch",
                 None,
                 None,
-                Admission::Refuse(Unfit::NeverCaughtUp),
+                ReadDecision::Refuse(Unfit::NeverCaughtUp),
             ),
         ] {
             assert_eq!(

@@ -16,13 +16,13 @@ const KINDS_MAX: usize = 256;
 const OTHERS: &str = "(others)";
 
 /// Caller, method and reason.
-type Kind = (Origin, String, String);
+type DeniedCallKey = (Origin, String, String);
 
 /// Records that are not written yet.
 #[derive(Debug, Default)]
-pub struct Refusals(BTreeMap<Kind, (u64, UnixMs)>);
+pub struct DeniedCallGroups(BTreeMap<DeniedCallKey, (u64, UnixMs)>);
 
-impl Refusals {
+impl DeniedCallGroups {
     /// Counts calls.
     pub fn add(&mut self, by: Origin, calls: RefusedCalls) {
         let mut kind = (by, calls.method, calls.reason);
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn calls_of_one_kind_are_one_record_and_records_are_bounded() {
-        let mut refusals = Refusals::default();
+        let mut refusals = DeniedCallGroups::default();
         for n in 0..KINDS_MAX * 4 {
             for (by, calls) in [call(n, 5), call(7, 4)] {
                 refusals.add(by, calls);

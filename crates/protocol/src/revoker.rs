@@ -60,7 +60,7 @@ pub struct RevokeTask {
 
 /// The applied state of one revocation on this replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct RevocationFacts {
     /// The newest applied position.
     pub position: Position,
     /// `None` if the revocation does not exist.
@@ -71,7 +71,7 @@ pub struct Facts {
     pub budget: Duration,
 }
 
-impl Facts {
+impl RevocationFacts {
     /// Reads the facts about revocation `id` for the process `me`.
     pub fn of(state: &State, id: &RevocationId, me: Identity) -> Self {
         let revocation = state.revocations.get(id).cloned();
@@ -101,21 +101,21 @@ impl Facts {
 
 /// One attempt, from before its claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Try {
+struct RevokeAttempt {
     number: u32,
     deadline: Deadline,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stage {
+enum RevokerStage {
     /// No attempt is running.
     Waiting,
     /// The claim was proposed.
-    Claiming(Try),
+    Claiming(RevokeAttempt),
     /// The outcome of the claim is unknown until the state shows it or the deadline passes.
-    ClaimUnknown(Try),
+    ClaimUnknown(RevokeAttempt),
     /// The request to the issuer is running.
-    Revoking(Try),
+    Revoking(RevokeAttempt),
     /// The result of the attempt was proposed.
     Settling(u32, Command),
     /// The proposal failed. It is repeated after a backoff.
@@ -127,7 +127,7 @@ enum Stage {
 pub struct Revoker {
     id: RevocationId,
     me: Identity,
-    stage: Stage,
+    stage: RevokerStage,
     /// Facts before this position are outdated: they lack the results of this replica's commands.
     min_position: Position,
     /// Number of local failures in a row.
@@ -143,7 +143,7 @@ impl Revoker {
         Self {
             id,
             me,
-            stage: Stage::Waiting,
+            stage: RevokerStage::Waiting,
             min_position: Position(0),
             failures: 0,
             retry_at: MonoMs(0),
@@ -152,54 +152,60 @@ impl Revoker {
     }
 
     /// Whether the state machine may be dropped: nothing is running, and nothing is left to do here.
-    pub fn is_done(&self, facts: &Facts) -> bool {
+    pub fn is_done(&self, facts: &RevocationFacts) -> bool {
         let is_idle = facts.owned.is_none() || facts.work().is_none();
-        self.stage == Stage::Waiting && facts.position >= self.min_position && is_idle
+        self.stage == RevokerStage::Waiting && facts.position >= self.min_position && is_idle
     }
 
     /// Whether an attempt is running.
     pub fn is_busy(&self) -> bool {
-        self.stage != Stage::Waiting
+        self.stage != RevokerStage::Waiting
     }
 
     /// Processes an event. Starts a new attempt only if `may_start` is set.
-    pub fn step(&mut self, event: Event, now: Now, facts: &Facts, may_start: bool) -> Vec<Action> {
+    pub fn step(
+        &mut self,
+        event: Event,
+        now: Now,
+        facts: &RevocationFacts,
+        may_start: bool,
+    ) -> Vec<Action> {
         let mut out = Vec::new();
         let mono = now.clocks.mono;
         if event == Event::Woken {
             self.wake = None;
         }
-        let stage = std::mem::replace(&mut self.stage, Stage::Waiting);
+        let stage = std::mem::replace(&mut self.stage, RevokerStage::Waiting);
         self.stage = match (stage, event) {
-            (Stage::Claiming(this), Event::Proposed(Ok(answer))) => {
+            (RevokerStage::Claiming(this), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
                     Ok(Done::Granted { attempt }) if attempt.0 == u64::from(this.number) => {
                         self.begin(this, now, facts, &mut out)
                     }
                     // The revocation was given up or has ended.
-                    Ok(_) => Stage::Waiting,
-                    Err(_) => self.back_off(mono, Stage::Waiting),
+                    Ok(_) => RevokerStage::Waiting,
+                    Err(_) => self.back_off(mono, RevokerStage::Waiting),
                 }
             }
-            (Stage::Claiming(_), Event::Proposed(Err(ProposeError::Unavailable(_)))) => {
-                self.back_off(mono, Stage::Waiting)
+            (RevokerStage::Claiming(_), Event::Proposed(Err(ProposeError::Unavailable(_)))) => {
+                self.back_off(mono, RevokerStage::Waiting)
             }
-            (Stage::Claiming(this), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
-                self.back_off(mono, Stage::ClaimUnknown(this))
+            (RevokerStage::Claiming(this), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
+                self.back_off(mono, RevokerStage::ClaimUnknown(this))
             }
-            (Stage::ClaimUnknown(this), Event::Changed | Event::Woken) => {
+            (RevokerStage::ClaimUnknown(this), Event::Changed | Event::Woken) => {
                 let claim = facts.work().and_then(|w| w.claim.as_ref());
                 let is_mine = claim.is_some_and(|c| c.session == self.me.session);
                 if facts.is_current(this.number) && is_mine {
                     self.begin(this, now, facts, &mut out)
                 } else if this.deadline.passed(now.clocks) {
-                    Stage::Waiting
+                    RevokerStage::Waiting
                 } else {
-                    Stage::ClaimUnknown(this)
+                    RevokerStage::ClaimUnknown(this)
                 }
             }
-            (Stage::Revoking(this), Event::Revoked(result)) => {
+            (RevokerStage::Revoking(this), Event::Revoked(result)) => {
                 self.failures = 0;
                 let end = Command::SettleRevocation(SettleRevocation {
                     revocation: self.id.clone(),
@@ -208,25 +214,25 @@ impl Revoker {
                 });
                 settle(this.number, end, &mut out)
             }
-            (Stage::Settling(..), Event::Proposed(Ok(answer))) => {
+            (RevokerStage::Settling(..), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
-                Stage::Waiting
+                RevokerStage::Waiting
             }
-            (Stage::Settling(tries, end), Event::Proposed(Err(_))) => {
-                self.back_off(mono, Stage::Unsettled(tries, end))
+            (RevokerStage::Settling(tries, end), Event::Proposed(Err(_))) => {
+                self.back_off(mono, RevokerStage::Unsettled(tries, end))
             }
-            (Stage::Unsettled(tries, end), Event::Changed | Event::Woken) => {
+            (RevokerStage::Unsettled(tries, end), Event::Changed | Event::Woken) => {
                 if facts.position >= self.min_position && !facts.is_current(tries) {
-                    Stage::Waiting
+                    RevokerStage::Waiting
                 } else if mono >= self.retry_at {
                     settle(tries, end, &mut out)
                 } else {
-                    Stage::Unsettled(tries, end)
+                    RevokerStage::Unsettled(tries, end)
                 }
             }
             (stage, _) => stage,
         };
-        if self.stage == Stage::Waiting && may_start {
+        if self.stage == RevokerStage::Waiting && may_start {
             self.start_due(now, facts, &mut out);
         }
         self.set_timer(now, facts, may_start, &mut out);
@@ -234,7 +240,7 @@ impl Revoker {
     }
 
     /// In the stage `Waiting`: claims an attempt if one is due.
-    fn start_due(&mut self, now: Now, facts: &Facts, out: &mut Vec<Action>) {
+    fn start_due(&mut self, now: Now, facts: &RevocationFacts, out: &mut Vec<Action>) {
         if facts.position < self.min_position || now.clocks.mono < self.retry_at {
             return;
         }
@@ -253,7 +259,7 @@ impl Revoker {
                 expected_tries: work.tries,
             },
         ))));
-        self.stage = Stage::Claiming(Try {
+        self.stage = RevokerStage::Claiming(RevokeAttempt {
             number: work.tries + 1,
             deadline: Deadline {
                 started: now.clocks,
@@ -263,9 +269,15 @@ impl Revoker {
     }
 
     /// Starts a claimed attempt, or waits until the facts show the claim.
-    fn begin(&mut self, this: Try, now: Now, facts: &Facts, out: &mut Vec<Action>) -> Stage {
+    fn begin(
+        &mut self,
+        this: RevokeAttempt,
+        now: Now,
+        facts: &RevocationFacts,
+        out: &mut Vec<Action>,
+    ) -> RevokerStage {
         if facts.position < self.min_position {
-            return Stage::ClaimUnknown(this);
+            return RevokerStage::ClaimUnknown(this);
         }
         let claimed = facts
             .revocation
@@ -278,35 +290,43 @@ impl Revoker {
                     tries: this.number,
                     deadline: this.deadline,
                 }));
-                Stage::Revoking(this)
+                RevokerStage::Revoking(this)
             }
-            Some(_) | None => Stage::Waiting,
+            Some(_) | None => RevokerStage::Waiting,
         }
     }
 
-    fn back_off(&mut self, now: MonoMs, next: Stage) -> Stage {
+    fn back_off(&mut self, now: MonoMs, next: RevokerStage) -> RevokerStage {
         let pause = BACKOFF_MIN.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
         self.retry_at = now + pause.min(BACKOFF_MAX);
         next
     }
 
-    fn set_timer(&mut self, now: Now, facts: &Facts, may_start: bool, out: &mut Vec<Action>) {
+    fn set_timer(
+        &mut self,
+        now: Now,
+        facts: &RevocationFacts,
+        may_start: bool,
+        out: &mut Vec<Action>,
+    ) {
         let mono = now.clocks.mono;
         let wake = match &self.stage {
-            Stage::Waiting if facts.position < self.min_position => Some(mono + LAG_POLL),
+            RevokerStage::Waiting if facts.position < self.min_position => Some(mono + LAG_POLL),
             // The caller sends an event when a new attempt is allowed.
-            Stage::Waiting if !may_start => None,
-            Stage::Waiting => facts
+            RevokerStage::Waiting if !may_start => None,
+            RevokerStage::Waiting => facts
                 .owned
                 .and(facts.work())
                 .map(|work| work.next_at().since(now.cluster))
                 .map(|left| self.retry_at.max(mono + left)),
-            Stage::ClaimUnknown(this) => {
+            RevokerStage::ClaimUnknown(this) => {
                 Some(mono + this.deadline.remaining(now.clocks).min(LAG_POLL))
             }
-            Stage::Unsettled(..) => Some(self.retry_at),
-            Stage::Claiming(_) | Stage::Revoking(_) | Stage::Settling(..) => None,
+            RevokerStage::Unsettled(..) => Some(self.retry_at),
+            RevokerStage::Claiming(_) | RevokerStage::Revoking(_) | RevokerStage::Settling(..) => {
+                None
+            }
         };
         if let Some(at) = wake.filter(|_| wake != self.wake) {
             out.push(Action::WakeAt(at));
@@ -315,7 +335,7 @@ impl Revoker {
     }
 }
 
-fn settle(tries: u32, end: Command, out: &mut Vec<Action>) -> Stage {
+fn settle(tries: u32, end: Command, out: &mut Vec<Action>) -> RevokerStage {
     out.push(Action::Propose(Box::new(end.clone())));
-    Stage::Settling(tries, end)
+    RevokerStage::Settling(tries, end)
 }

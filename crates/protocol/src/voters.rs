@@ -3,7 +3,7 @@
 //!
 //! The leader changes the voters only if the new set tolerates more failures than the old one. So their
 //! number is always odd, and a replica can join and leave without an effect. These are pure functions of the
-//! leader's observations; [`Observer`] converts contacts to [`Health`].
+//! leader's observations; [`Observer`] converts contacts to [`VoterHealth`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +16,7 @@ pub const VOTERS_MAX: usize = 5;
 
 /// The health of a registered replica, as the leader sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Health {
+pub enum VoterHealth {
     /// The replica answers, and has been caught up for a while without interruption.
     Stable,
     /// The replica answers, but is behind, or was a moment ago.
@@ -27,15 +27,15 @@ pub enum Health {
     Lost,
 }
 
-impl Health {
-    /// Whether the leader heard from the replica recently.
+impl VoterHealth {
+    /// Whether the leader received a heartbeat of the replica recently.
     pub fn answers(self) -> bool {
         matches!(self, Self::Stable | Self::Settling)
     }
 }
 
-/// The registered replicas.
-pub type Members = BTreeMap<ReplicaId, Health>;
+/// The input for choosing voters.
+pub type RegisteredReplicas = BTreeMap<ReplicaId, VoterHealth>;
 
 /// Returns the size of a majority of this many voters.
 pub fn majority(voters: usize) -> usize {
@@ -43,7 +43,10 @@ pub fn majority(voters: usize) -> usize {
 }
 
 /// Returns how many of `voters` may fail before writes stop; `None` if there is no majority already.
-pub fn tolerated_failures(voters: &BTreeSet<ReplicaId>, members: &Members) -> Option<usize> {
+pub fn tolerated_failures(
+    voters: &BTreeSet<ReplicaId>,
+    members: &RegisteredReplicas,
+) -> Option<usize> {
     let answering = voters.iter().filter(|id| answers(members, **id)).count();
     answering.checked_sub(majority(voters.len()))
 }
@@ -55,7 +58,7 @@ pub fn tolerated_failures(voters: &BTreeSet<ReplicaId>, members: &Members) -> Op
 pub fn next_voters(
     leader: ReplicaId,
     voters: &BTreeSet<ReplicaId>,
-    members: &Members,
+    members: &RegisteredReplicas,
 ) -> Option<BTreeSet<ReplicaId>> {
     // A leader that was paused or isolated may have outdated information.
     let remaining = registered(voters, members);
@@ -64,16 +67,16 @@ pub fn next_voters(
     }
     // A voter that is silent for a moment stays a voter: only a lost one counts as failed.
     let margin = |set: &BTreeSet<ReplicaId>| {
-        let lost = |id: &&ReplicaId| members.get(id).is_none_or(|h| *h == Health::Lost);
+        let lost = |id: &&ReplicaId| members.get(id).is_none_or(|h| *h == VoterHealth::Lost);
         let lost = set.iter().filter(lost).count();
         (set.len() - lost).cast_signed() - majority(set.len()).cast_signed()
     };
-    let rank = |id: ReplicaId, health: Health| match (voters.contains(&id), health) {
+    let rank = |id: ReplicaId, health: VoterHealth| match (voters.contains(&id), health) {
         (true, _) if id == leader => Some(0),
-        (true, Health::Stable | Health::Settling) => Some(1),
-        (true, Health::Silent) => Some(2),
-        (false, Health::Stable) => Some(3),
-        (true, Health::Lost) => Some(4),
+        (true, VoterHealth::Stable | VoterHealth::Settling) => Some(1),
+        (true, VoterHealth::Silent) => Some(2),
+        (false, VoterHealth::Stable) => Some(3),
+        (true, VoterHealth::Lost) => Some(4),
         (false, _) => None,
     };
     let mut candidates: Vec<_> = members
@@ -105,7 +108,7 @@ pub fn next_voters(
 pub fn chosen_voters(
     chosen: &BTreeSet<ReplicaId>,
     voters: &BTreeSet<ReplicaId>,
-    members: &Members,
+    members: &RegisteredReplicas,
 ) -> Option<BTreeSet<ReplicaId>> {
     let next = registered(chosen, members);
     (next != *voters && tolerated_failures(&next, members).is_some()).then_some(next)
@@ -119,10 +122,10 @@ pub fn chosen_voters(
 pub fn check_choice(
     chosen: &BTreeSet<ReplicaId>,
     voters: &BTreeSet<ReplicaId>,
-    members: &Members,
+    members: &RegisteredReplicas,
 ) -> Result<(), BTreeSet<ReplicaId>> {
     let is_ready = |id: &ReplicaId| match members.get(id) {
-        Some(Health::Stable) => true,
+        Some(VoterHealth::Stable) => true,
         Some(health) => voters.contains(id) && health.answers(),
         None => false,
     };
@@ -134,14 +137,14 @@ pub fn check_choice(
 }
 
 /// Explains to operators why a registered replica has no vote, with this number of voters.
-pub fn why_standby(voters: usize, health: Health) -> &'static str {
+pub fn why_standby(voters: usize, health: VoterHealth) -> &'static str {
     match health {
-        Health::Settling => "it has to be caught up for a while before it may vote",
-        Health::Silent | Health::Lost => "it does not answer",
-        Health::Stable if voters >= VOTERS_MAX => {
+        VoterHealth::Settling => "it has to be caught up for a while before it may vote",
+        VoterHealth::Silent | VoterHealth::Lost => "it does not answer",
+        VoterHealth::Stable if voters >= VOTERS_MAX => {
             "enough replicas vote; it replaces one that is lost"
         }
-        Health::Stable => {
+        VoterHealth::Stable => {
             "an even number of voters would tolerate no more failures; it replaces one that is lost"
         }
     }
@@ -154,7 +157,7 @@ pub fn why_standby(voters: usize, health: Health) -> &'static str {
 pub fn check_removal(
     leader: ReplicaId,
     voters: &BTreeSet<ReplicaId>,
-    members: &Members,
+    members: &RegisteredReplicas,
     replica: ReplicaId,
 ) -> Result<(), BTreeSet<ReplicaId>> {
     if !voters.contains(&replica) {
@@ -177,12 +180,12 @@ pub fn check_removal(
     Err(remaining)
 }
 
-fn registered(voters: &BTreeSet<ReplicaId>, members: &Members) -> BTreeSet<ReplicaId> {
+fn registered(voters: &BTreeSet<ReplicaId>, members: &RegisteredReplicas) -> BTreeSet<ReplicaId> {
     let voters = voters.iter().copied();
     voters.filter(|id| members.contains_key(id)).collect()
 }
 
-fn answers(members: &Members, id: ReplicaId) -> bool {
+fn answers(members: &RegisteredReplicas, id: ReplicaId) -> bool {
     members.get(&id).is_some_and(|health| health.answers())
 }
 
@@ -203,7 +206,7 @@ pub struct Observer {
     /// A replica is stable after it was caught up for this long, and lost if it is silent for `silent_after`
     /// plus this time.
     stable_after: Duration,
-    seen: BTreeMap<ReplicaId, Seen>,
+    seen: BTreeMap<ReplicaId, HealthSince>,
     /// First and last observation without a pause: while this process was stopped, the silence of others
     /// means nothing.
     awake: Option<(MonoMs, MonoMs)>,
@@ -211,7 +214,7 @@ pub struct Observer {
 
 /// Since when a replica has its present health.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct HealthSince {
     first: MonoMs,
     steady_since: Option<MonoMs>,
 }
@@ -228,7 +231,11 @@ impl Observer {
     }
 
     /// Updates the observations of all registered replicas at `now`, and returns their health.
-    pub fn judge(&mut self, contacts: &BTreeMap<ReplicaId, Contact>, now: MonoMs) -> Members {
+    pub fn judge(
+        &mut self,
+        contacts: &BTreeMap<ReplicaId, Contact>,
+        now: MonoMs,
+    ) -> RegisteredReplicas {
         let unbroken = self
             .awake
             .filter(|(_, last)| now.since(*last) < self.silent_after);
@@ -236,7 +243,7 @@ impl Observer {
         self.awake = Some((awake, now));
         self.seen.retain(|id, _| contacts.contains_key(id));
         let judge = |(id, contact): (&ReplicaId, &Contact)| {
-            let seen = self.seen.entry(*id).or_insert(Seen {
+            let seen = self.seen.entry(*id).or_insert(HealthSince {
                 first: now,
                 steady_since: None,
             });
@@ -251,10 +258,10 @@ impl Observer {
             };
             let steady = seen.steady_since.map(|since| now.since(since));
             let health = match (answers, steady) {
-                (true, Some(steady)) if steady >= self.stable_after => Health::Stable,
-                (true, _) => Health::Settling,
-                (false, _) if silence >= self.silent_after + self.stable_after => Health::Lost,
-                (false, _) => Health::Silent,
+                (true, Some(steady)) if steady >= self.stable_after => VoterHealth::Stable,
+                (true, _) => VoterHealth::Settling,
+                (false, _) if silence >= self.silent_after + self.stable_after => VoterHealth::Lost,
+                (false, _) => VoterHealth::Silent,
             };
             (*id, health)
         };
@@ -264,7 +271,7 @@ impl Observer {
 
 #[cfg(test)]
 mod tests {
-    use super::Health::{Lost, Settling, Silent, Stable};
+    use super::VoterHealth::{Lost, Settling, Silent, Stable};
     use super::*;
 
     const LEADER: ReplicaId = ReplicaId(1);
@@ -273,7 +280,7 @@ mod tests {
         ids.iter().copied().map(ReplicaId).collect()
     }
 
-    fn members(health: &[(u64, Health)]) -> Members {
+    fn members(health: &[(u64, VoterHealth)]) -> RegisteredReplicas {
         health.iter().map(|(id, h)| (ReplicaId(*id), *h)).collect()
     }
 
@@ -286,7 +293,7 @@ mod tests {
             all
         };
         #[track_caller]
-        fn check(voters: &[u64], health: &[(u64, Health)], next: Option<&[u64]>) {
+        fn check(voters: &[u64], health: &[(u64, VoterHealth)], next: Option<&[u64]>) {
             let chosen = next_voters(LEADER, &set(voters), &members(health));
             assert_eq!(chosen, next.map(set), "{voters:?} of {health:?}");
         }
@@ -319,7 +326,7 @@ mod tests {
     #[test]
     fn a_removal_needs_a_majority_of_the_voters_that_remain() {
         let two_of_three = members(&[(1, Stable), (2, Stable), (3, Lost)]);
-        let check = |voters: &[u64], members: &Members, id| {
+        let check = |voters: &[u64], members: &RegisteredReplicas, id| {
             check_removal(LEADER, &set(voters), members, ReplicaId(id))
         };
         assert_eq!(check(&[1, 2, 3], &two_of_three, 3), Ok(()));
@@ -351,11 +358,12 @@ mod tests {
     /// Tests every state of up to six replicas with any number of voters.
     #[test]
     fn a_change_of_voters_never_does_harm() {
-        const HEALTH: [Health; 4] = [Stable, Settling, Silent, Lost];
+        const HEALTH: [VoterHealth; 4] = [Stable, Settling, Silent, Lost];
         for count in 1..=6_u64 {
             for code in 0..4_usize.pow(u32::try_from(count).unwrap()) {
                 let health = |id| HEALTH[code / 4_usize.pow(u32::try_from(id).unwrap() - 1) % 4];
-                let members: Members = (1..=count).map(|id| (ReplicaId(id), health(id))).collect();
+                let members: RegisteredReplicas =
+                    (1..=count).map(|id| (ReplicaId(id), health(id))).collect();
                 for mask in (1..1_u64 << count).step_by(2) {
                     let voters: BTreeSet<_> = (0..count)
                         .filter(|bit| mask & 1 << bit != 0)
@@ -396,7 +404,7 @@ mod tests {
             let contacts = BTreeMap::from([(LEADER, Contact { heard, caught_up })]);
             observer.judge(&contacts, MonoMs(now))[&LEADER]
         };
-        assert_eq!(judge(1_000, None, false), Silent, "not heard of yet");
+        assert_eq!(judge(1_000, None, false), Silent, "no heartbeat yet");
         assert_eq!(judge(1_010, Some(1_010), false), Settling);
         assert_eq!(judge(1_020, Some(1_020), true), Settling);
         assert_eq!(judge(1_120, Some(1_110), true), Stable);

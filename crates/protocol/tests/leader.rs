@@ -21,7 +21,7 @@ const LOST: Duration = Duration::from_secs(3);
 const TTL: Duration = Duration::from_secs(60);
 const T0: MonoMs = MonoMs(1_000);
 
-fn in_office(world: &World) -> Leader {
+fn elected_leader(world: &World) -> Leader {
     let mut leader = Leader::new(LOST);
     leader.became_leader(&world.state, T0);
     leader
@@ -71,7 +71,7 @@ fn owners(world: &World) -> BTreeMap<(ReplicaId, SessionId), usize> {
 fn a_ticket_ends_one_ttl_after_the_leader_saw_it() {
     let mut world = World::new();
     world.assign(ME);
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     world.grant(7);
     let seen = T0 + Duration::from_secs(1);
     leader.applied(&world.state, seen);
@@ -89,7 +89,7 @@ fn a_new_leader_waits_a_whole_ttl_however_old_the_ticket_is() {
     world.assign(ME);
     world.grant(7);
     world.clock = world.clock + TTL * 100;
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     assert_eq!(
         leader.tick(&world.state, T0 + TTL - Duration::from_millis(1)),
         []
@@ -111,7 +111,7 @@ fn a_settled_ticket_is_watched_no_more_and_a_new_one_from_its_own_start() {
     let mut world = World::new();
     world.assign(ME);
     world.grant(7);
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     world.done(abandon(TicketId(7)));
     world.grant(8);
     let seen = T0 + TTL / 2;
@@ -125,7 +125,7 @@ fn an_expiry_is_proposed_again_only_after_a_while() {
     let mut world = World::new();
     world.assign(ME);
     world.grant(7);
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     let end = T0 + TTL;
     assert_eq!(leader.tick(&world.state, end), [expire(7)]);
     assert_eq!(leader.tick(&world.state, end + PROPOSAL_RETRY / 2), []);
@@ -136,7 +136,7 @@ fn an_expiry_is_proposed_again_only_after_a_while() {
 #[test]
 fn live_replicas_share_the_shards_and_nothing_moves_without_cause() {
     let mut world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     assert_eq!(settle(&mut leader, &mut world, T0), 256);
     assert_eq!(owners(&world).len(), 3);
@@ -150,7 +150,7 @@ fn live_replicas_share_the_shards_and_nothing_moves_without_cause() {
 #[test]
 fn one_command_moves_a_bounded_number_and_waits_for_its_effect() {
     let world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     let commands = leader.tick(&world.state, T0);
     let [Command::AssignShards(AssignShards { based_on: 0, moves })] = commands.as_slice() else {
@@ -165,7 +165,7 @@ fn one_command_moves_a_bounded_number_and_waits_for_its_effect() {
 #[test]
 fn a_lost_replica_gives_up_its_shards_and_no_others_move() {
     let mut world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     let its = owners(&world)[&(OTHER.replica, OTHER.session)];
@@ -192,7 +192,7 @@ fn a_lost_replica_gives_up_its_shards_and_no_others_move() {
 #[test]
 fn a_new_leader_gives_everyone_time_to_be_heard() {
     let mut world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
 
@@ -208,9 +208,9 @@ fn a_new_leader_gives_everyone_time_to_be_heard() {
 }
 
 #[test]
-fn shards_follow_a_replica_into_its_new_life() {
+fn shards_follow_a_replica_into_its_new_session() {
     let mut world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     let its = owners(&world)[&(OTHER.replica, OTHER.session)];
@@ -231,7 +231,7 @@ fn shards_follow_a_replica_into_its_new_life() {
 #[test]
 fn a_replica_that_drains_or_lags_gives_up_its_shards() {
     let mut world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     leader.heartbeat(THIRD.replica, THIRD.session, false, T0);
@@ -242,7 +242,7 @@ fn a_replica_that_drains_or_lags_gives_up_its_shards() {
 #[test]
 fn a_replica_that_is_removed_gives_up_its_shards() {
     let mut world = World::new();
-    let mut leader = in_office(&world);
+    let mut leader = elected_leader(&world);
     beat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     world.done(Command::RemoveReplica(RemoveReplica {

@@ -448,7 +448,7 @@ fn a_doubt_is_not_ended_at_the_moment_in_which_a_majority_is_back() {
 }
 
 #[test]
-fn what_is_not_in_doubt_waits_for_nobody() {
+fn a_mint_that_is_not_in_doubt_does_not_wait() {
     let mut bench = Bench::new();
     bench.in_touch = Duration::ZERO;
     assert_eq!(bench.step(Event::Changed), ["grant-ticket"]);
@@ -477,7 +477,7 @@ fn a_final_failure_stops_the_machine() {
 }
 
 #[test]
-fn whoever_loses_the_shard_finishes_what_is_in_flight() {
+fn a_replica_that_loses_the_shard_finishes_what_is_in_flight() {
     let mut bench = Bench::minting();
     bench.world.assign(OTHER);
     assert_eq!(bench.step(Event::Changed), [""; 0]);

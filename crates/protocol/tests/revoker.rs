@@ -12,14 +12,14 @@ use evermint_core::port::ProposeError;
 use evermint_core::revocation::{Revocation, Stage};
 use evermint_core::time::{Clocks, MonoMs};
 use evermint_protocol::owner::Now;
-use evermint_protocol::revoker::{Action, Event, Facts, Revoker};
+use evermint_protocol::revoker::{Action, Event, RevocationFacts, Revoker};
 use support::*;
 
 /// A state machine and a cluster whose state it sees on request.
 struct Bench {
     world: World,
     revoker: Revoker,
-    seen: Facts,
+    seen: RevocationFacts,
     proposed: Vec<Command>,
     mono: u64,
 }
@@ -33,7 +33,7 @@ impl Bench {
         }));
         let id = world.state.revocations.keys().next().unwrap().clone();
         Self {
-            seen: Facts::of(&world.state, &id, ME),
+            seen: RevocationFacts::of(&world.state, &id, ME),
             revoker: Revoker::new(id, ME),
             world,
             proposed: Vec::new(),
@@ -47,7 +47,7 @@ impl Bench {
 
     /// Shows the applied state to the state machine.
     fn catch_up(&mut self) {
-        self.seen = Facts::of(&self.world.state, &self.revocation().id.clone(), ME);
+        self.seen = RevocationFacts::of(&self.world.state, &self.revocation().id.clone(), ME);
     }
 
     fn pass(&mut self, ms: u64) {
@@ -173,7 +173,7 @@ fn an_end_whose_answer_is_lost_is_proposed_again() {
 }
 
 #[test]
-fn whoever_does_not_own_the_shard_or_has_no_room_starts_nothing() {
+fn a_replica_without_the_shard_or_a_free_slot_starts_nothing() {
     let mut bench = Bench::new();
     assert_eq!(bench.step_if(Event::Changed, false), [""; 0]);
     bench.world.assign(OTHER);

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_read_back_by_who_has_its_key_alone() {
+    fn a_backup_is_read_back_only_with_its_key() {
         let keyring = Keyring::new(Kek::generate().unwrap());
         let file = written(&keyring).concat();
         assert_eq!(read_backup(&file[..], &keyring).unwrap(), *state());

@@ -22,7 +22,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 /// Maximum length of a proposal, in bytes.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 
-/// Maximum number of waiting proposals; further callers wait before they send theirs.
+/// Maximum number of waiting proposals; further callers wait until there is space.
 const WAITING_MAX: usize = 4_096;
 
 /// Maximum number of unfinished entries: while one is synced, the next one fills.
@@ -32,7 +32,7 @@ const IN_FLIGHT_MAX: usize = 2;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Rejection {
     /// The proposal is in no log: this replica is not the leader, or does not know the cluster time yet.
-    #[error("this replica does not lead, or does not know yet what time it is")]
+    #[error("not the leader, or the cluster clock is not synchronized yet")]
     NotLeader,
     /// The proposal is in no log.
     #[error("{0}")]

@@ -35,7 +35,7 @@ pub struct Config {
     /// their messages.
     pub tls: Option<Tls>,
     /// Times.
-    pub timing: Timing,
+    pub timing: RaftTiming,
     /// The longest log, in bytes. When it is longer, a snapshot replaces the older half.
     pub log_bytes: u64,
     /// Memory that the store may use as a cache, in bytes.
@@ -63,7 +63,7 @@ pub struct BootstrapConfig {
 #[derive(Clone, Debug)]
 pub enum Tls {
     /// From files, read again when they change.
-    Files(TlsFiles),
+    Files(PeerTlsFiles),
     /// From the cluster's own certificate authority.
     BuiltIn(BuiltInTls),
 }
@@ -79,7 +79,7 @@ pub struct BuiltInTls {
 
 /// Files for mutual TLS, in PEM.
 #[derive(Clone, Debug)]
-pub struct TlsFiles {
+pub struct PeerTlsFiles {
     /// This replica's certificate chain; valid as a server and as a client.
     pub certificate: PathBuf,
     /// Its private key.
@@ -98,7 +98,7 @@ pub struct TlsFiles {
 /// A lost leader is replaced after `election_timeout_max`, one heartbeat, and a random time of at most the
 /// difference between the two election timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// Interval of the leader's heartbeats to each follower. A response has to arrive within this time, so it
     /// must be longer than the round-trip time between any two replicas.
     pub heartbeat: Duration,
@@ -122,7 +122,7 @@ pub struct Timing {
     pub absence: Duration,
 }
 
-impl Default for Timing {
+impl Default for RaftTiming {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
@@ -156,7 +156,7 @@ impl Config {
             bootstrap: None,
             keyring,
             tls: None,
-            timing: Timing::default(),
+            timing: RaftTiming::default(),
             log_bytes: LOG_BYTES,
             cache_bytes: CACHE_BYTES,
             clock: Arc::new(SystemClock),
@@ -199,7 +199,7 @@ impl Config {
             ),
             (
                 "lost_after",
-                "must be at least three times the beat, which is twice the heartbeat",
+                "must be at least three status intervals (six heartbeats)",
                 t.lost_after >= t.beat * 3,
             ),
             (

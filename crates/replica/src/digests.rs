@@ -124,7 +124,11 @@ mod tests {
     #[test]
     fn the_minority_differs_even_if_it_leads() {
         let mut one = leader();
-        assert_eq!(one.compare(A, at(5, 1), &[B]), None, "B was not heard yet");
+        assert_eq!(
+            one.compare(A, at(5, 1), &[B]),
+            None,
+            "B has not reported yet"
+        );
         assert_eq!(one.compare(B, at(5, 50), &[A]), None);
         assert_eq!(one.compare(A, at(9, 1), &[B]), Some(Differs::Sender));
 

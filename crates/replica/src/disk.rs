@@ -8,7 +8,7 @@ use evermint_core::id::InstallationId;
 use crate::clock::Timekeeper;
 use crate::durable::{Damage, Store, SyncPolicy, create_dir};
 use crate::error::Error;
-use crate::identity::Identity;
+use crate::identity::DiskIdentity;
 use crate::log::LogStore;
 use crate::machine::Machine;
 
@@ -20,7 +20,7 @@ const INSTALLATION: &[u8] = b"installation";
 
 /// Everything on the disk of a replica, open and checked.
 pub(crate) struct Disk {
-    pub(crate) identity: Identity,
+    pub(crate) identity: DiskIdentity,
     pub(crate) store: Store,
     pub(crate) log: LogStore,
     pub(crate) machine: Machine,
@@ -45,7 +45,7 @@ impl Disk {
 fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Disk, Error> {
     create_dir(path)?;
     let (store_path, guard_path) = (path.join(STORE), path.join(GUARD));
-    let mut known = Identity::read(&path.join(IDENTITY))?;
+    let mut known = DiskIdentity::read(&path.join(IDENTITY))?;
     if known.is_some_and(|identity| identity.left) {
         tracing::info!("this replica had left its cluster: it starts as a new one");
         clear(path)?;
@@ -64,7 +64,7 @@ fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Disk, Error> {
         let problem = format!("applied up to {applied:?}, but the log is cut off at {cut:?}");
         return Err(Damage::new("state machine", problem).into());
     }
-    let identity = known.unwrap_or_else(Identity::new);
+    let identity = known.unwrap_or_else(DiskIdentity::new);
     bind(&store, identity.installation)?;
     if known.is_none() {
         // Written last: an identity means that all other files are complete.
@@ -93,7 +93,7 @@ fn clear(path: &Path) -> Result<(), Error> {
 
 /// Checks that identity and store are both there or both missing. A replica that lost its vote and its log
 /// could split the cluster, and a store must not get another identity.
-fn check_complete(identity: Option<Identity>, store: bool, guard: bool) -> Result<(), Damage> {
+fn check_complete(identity: Option<DiskIdentity>, store: bool, guard: bool) -> Result<(), Damage> {
     match identity {
         Some(_) if !store => Err(Damage::new("store", "missing, but the identity is there")),
         Some(_) if !guard => Err(Damage::new("guard", "missing")),
@@ -108,7 +108,7 @@ pub(crate) fn bind(store: &Store, installation: InstallationId) -> Result<(), Er
     let own = installation.0.to_be_bytes().to_vec();
     match meta.get(INSTALLATION)? {
         Some(found) if found == own => Ok(()),
-        Some(_) => Err(Damage::new("identity", "the store belongs to another one").into()),
+        Some(_) => Err(Damage::new("identity", "the store belongs to another installation").into()),
         None => {
             meta.apply(vec![(INSTALLATION.to_vec(), Some(own))])?;
             Ok(store.barrier_blocking()?)

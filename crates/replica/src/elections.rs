@@ -14,7 +14,7 @@ use openraft::ServerState;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use crate::config::Timing;
+use crate::config::RaftTiming;
 use crate::local::Local;
 
 /// Set when a voter refused this replica because the voter's log is longer. This replica leaves the next
@@ -22,7 +22,7 @@ use crate::local::Local;
 pub(crate) type Behind = Arc<AtomicBool>;
 
 /// The facts that decide whether to stand for election.
-struct Seen {
+struct ElectionFacts {
     /// Time since the newest message from a leader or candidate.
     silence: Duration,
     /// A leader was elected in this term.
@@ -36,7 +36,7 @@ pub(crate) async fn run(local: Arc<Local>, behind: Behind) {
     let timing = local.timing;
     let mut timeout = draw(&timing);
     loop {
-        let seen = local.raft.with_raft_state(|raft| Seen {
+        let seen = local.raft.with_raft_state(|raft| ElectionFacts {
             silence: raft
                 .vote_last_modified()
                 .map(|at| Instant::now().saturating_duration_since(at))
@@ -50,7 +50,7 @@ pub(crate) async fn run(local: Arc<Local>, behind: Behind) {
         };
         let wait = match seen.state {
             ServerState::Follower if seen.voters == 1 => Duration::ZERO,
-            // The leader's lease has to expire first, also on voters that heard its last heartbeat later.
+            // The leader's lease has to expire first, also on voters that received its last heartbeat later.
             ServerState::Follower if seen.has_leader => {
                 let random = timeout - timing.election_timeout_min;
                 timing.election_timeout_max + timing.heartbeat + random
@@ -58,11 +58,11 @@ pub(crate) async fn run(local: Arc<Local>, behind: Behind) {
             ServerState::Follower | ServerState::Candidate => timeout,
             ServerState::Leader | ServerState::Learner | ServerState::Shutdown => Duration::MAX,
         };
-        let patience = match behind.load(Ordering::Relaxed) {
+        let extra_wait = match behind.load(Ordering::Relaxed) {
             true => timing.election_timeout_max * 2,
             false => Duration::ZERO,
         };
-        let wait = wait.saturating_add(patience);
+        let wait = wait.saturating_add(extra_wait);
         if seen.silence < wait {
             let rest = wait - seen.silence;
             tokio::time::sleep(rest.min(timing.election_timeout_min)).await;
@@ -78,7 +78,7 @@ pub(crate) async fn run(local: Arc<Local>, behind: Behind) {
     }
 }
 
-fn draw(timing: &Timing) -> Duration {
+fn draw(timing: &RaftTiming) -> Duration {
     random(millis(timing.election_timeout_min)..millis(timing.election_timeout_max))
 }
 
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn election_timeouts_differ_from_one_to_the_next() {
-        let timing = Timing::default();
+        let timing = RaftTiming::default();
         let drawn: Vec<_> = (0..20).map(|_| draw(&timing)).collect();
         let range = timing.election_timeout_min..timing.election_timeout_max;
         assert!(

@@ -50,11 +50,11 @@ pub(crate) struct Claims {
     pub(crate) purged: Option<Mark>,
 }
 
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// The guard record of one store.
 pub(crate) struct Guard {
-    queue: mpsc::Sender<(Claims, Option<Done>)>,
+    queue: mpsc::Sender<(Claims, Option<WriteCallback>)>,
     failed: Arc<AtomicBool>,
 }
 
@@ -93,7 +93,7 @@ impl Guard {
             .map_err(StoreError::io("open the guard record"))?;
         let (queue, requests) = mpsc::channel();
         let failed = Arc::new(AtomicBool::new(false));
-        let writer = Writer {
+        let writer = GuardWriter {
             path: path.to_owned(),
             file,
             number,
@@ -118,23 +118,23 @@ impl Guard {
         }
         self.queue
             .send((claims, None))
-            .map_err(|_| io::Error::other("the thread of the guard record has died"))
+            .map_err(|_| io::Error::other("the writer thread of the guard record has exited"))
     }
 
     /// Writes `claims` to the file, and returns when they are durable.
     pub(crate) async fn settle(&self, claims: Claims) -> Result<(), StoreError> {
         let (done, wait) = oneshot::channel();
-        let done: Done = Box::new(move |result| drop(done.send(result)));
+        let done: WriteCallback = Box::new(move |result| drop(done.send(result)));
         // If the thread has ended, the queue drops `done`, which ends the wait.
         drop(self.queue.send((claims, Some(done))));
         wait.await
-            .unwrap_or_else(|_| Err(io::Error::other("its thread has died")))
+            .unwrap_or_else(|_| Err(io::Error::other("the writer thread has exited")))
             .map_err(StoreError::io("write the guard record"))
     }
 }
 
 /// The thread that writes the file.
-struct Writer {
+struct GuardWriter {
     path: PathBuf,
     file: File,
     number: u64,
@@ -143,11 +143,11 @@ struct Writer {
     _writes: watch::Sender<()>,
 }
 
-impl Writer {
-    fn run(mut self, requests: &mpsc::Receiver<(Claims, Option<Done>)>) {
+impl GuardWriter {
+    fn run(mut self, requests: &mpsc::Receiver<(Claims, Option<WriteCallback>)>) {
         let mut next = Instant::now();
         while let Ok((mut newest, done)) = requests.recv() {
-            let mut waiting: Vec<Done> = done.into_iter().collect();
+            let mut waiting: Vec<WriteCallback> = done.into_iter().collect();
             // Claims that nothing waits for are collected until the next write.
             while let Ok((claims, done)) = match waiting.is_empty() {
                 true => requests.recv_timeout(next.saturating_duration_since(Instant::now())),

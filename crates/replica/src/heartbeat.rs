@@ -13,13 +13,13 @@ use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
-use evermint_proto::replica::v1::beat_response::Result as Beaten;
+use evermint_proto::replica::v1::beat_response::Result as BeatResult;
 
 use crate::digests::{Differs, StateDigest};
 use crate::error::Error;
 use crate::local::Local;
 use crate::members;
-use crate::peer_status::{Backups, Report, health_from_wire, health_to_wire, names};
+use crate::peer_status::{BackupStatus, HeartbeatReport, health_from_wire, health_to_wire, names};
 use crate::peers::Lane;
 
 /// Maximum number of positions that a slow replica still has to reach; the oldest are removed first.
@@ -41,8 +41,8 @@ pub(crate) async fn run(local: Arc<Local>) {
                 match tokio::time::timeout(bound, beat(&local)).await {
                     Ok(Ok(Some(heard))) => pending.push_back(heard),
                     Ok(Ok(None)) => {}
-                    Ok(Err(error)) => tracing::debug!(error, "beat"),
-                    Err(_) => tracing::debug!("no answer to a beat"),
+                    Ok(Err(error)) => tracing::debug!(error, "heartbeat failed"),
+                    Err(_) => tracing::debug!("heartbeat timed out"),
                 }
                 if pending.len() > PENDING_MAX {
                     pending.pop_front();
@@ -85,14 +85,14 @@ pub(crate) async fn beat(local: &Local) -> Result<Option<(Position, MonoMs)>, St
     let response = client.beat(request(local, leader)).await;
     let response = response.map_err(|e| e.to_string())?;
     let pulse = match response.into_inner().result {
-        Some(Beaten::Pulse(pulse)) => pulse,
-        Some(Beaten::NotMember(_)) => {
+        Some(BeatResult::Pulse(pulse)) => pulse,
+        Some(BeatResult::NotMember(_)) => {
             if !local.removed.swap(true, Ordering::Relaxed) {
                 tracing::error!(replica = %local.me.replica, "was removed from the cluster");
             }
             return Ok(None);
         }
-        Some(Beaten::NotLeader(_)) | None => return Ok(None),
+        Some(BeatResult::NotLeader(_)) | None => return Ok(None),
     };
     local.removed.store(false, Ordering::Relaxed);
     if pulse.differs {
@@ -104,7 +104,7 @@ pub(crate) async fn beat(local: &Local) -> Result<Option<(Position, MonoMs)>, St
     local.peer_status.set_reports(pulse.heard);
     local
         .peer_status
-        .set_health(health_from_wire(pulse.judgements));
+        .set_health(health_from_wire(pulse.replica_health));
     Ok(pulse.confirmed.map(|confirmed| {
         let age = std::time::Duration::from_millis(confirmed.age_ms);
         (Position(confirmed.position), asked - age)
@@ -136,12 +136,12 @@ fn request(local: &Local, to: ReplicaId) -> wire::BeatRequest {
 }
 
 /// Handles a heartbeat as the leader.
-pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest) -> Beaten {
+pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest) -> BeatResult {
     if !local.leads() {
-        return Beaten::NotLeader(wire::Empty {});
+        return BeatResult::NotLeader(wire::Empty {});
     }
     if local.was_removed(from) {
-        return Beaten::NotMember(wire::Empty {});
+        return BeatResult::NotMember(wire::Empty {});
     }
     let now = local.clock.mono();
     // A replica that is being removed still gets a response, but has no influence.
@@ -151,7 +151,7 @@ pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest
         let session = SessionId(u128::from_be_bytes(session));
         let eligible = is_eligible(local, from, request.draining);
         local.leader_tasks.heartbeat(from, session, eligible, now);
-        let report = Report {
+        let report = HeartbeatReport {
             session,
             at: local.clock.boot(),
             wall: UnixMs(request.envelope.as_ref().map_or(0, |e| e.wall_ms)),
@@ -159,11 +159,11 @@ pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest
             erased: Position(request.erased),
             keks: names(request.keks.clone()),
             feature_level: request.feature_level,
-            backups: Backups::from_wire(request.backups.clone()),
+            backups: BackupStatus::from_wire(request.backups.clone()),
         };
         local.peer_status.set_report(from, report);
     }
-    Beaten::Pulse(wire::Pulse {
+    BeatResult::Pulse(wire::Pulse {
         differs: differs(local, from, request),
         clock_ms: local.stamper.stamp().unwrap_or(local.clock.now()).0,
         confirmed: local.confirmed().map(|confirmed| wire::Confirmed {
@@ -171,7 +171,7 @@ pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest
             age_ms: millis(local.clock.boot().since(confirmed.as_of)),
         }),
         heard: local.peer_status.reports(),
-        judgements: health_to_wire(local.peer_status.health()),
+        replica_health: health_to_wire(local.peer_status.health()),
     })
 }
 

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::durable::{Damage, write_file};
 use crate::error::Error;
-use crate::join::FOUNDER;
+use crate::join::FIRST_REPLICA;
 
 /// The id of a cluster: the installation that started it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,7 @@ pub(crate) struct ClusterId(pub(crate) u128);
 
 /// The identity of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
+pub(crate) struct DiskIdentity {
     /// Chosen at random when the directory was first used: a replica with a wiped disk is a new one.
     pub(crate) installation: InstallationId,
     /// The membership, after the replica has joined a cluster.
@@ -33,7 +33,7 @@ pub(crate) struct Member {
     pub(crate) replica: ReplicaId,
 }
 
-impl Identity {
+impl DiskIdentity {
     /// Creates an identity without a membership.
     pub(crate) fn new() -> Self {
         Self {
@@ -44,15 +44,15 @@ impl Identity {
     }
 
     /// The membership of the replica that starts a cluster with this data directory.
-    pub(crate) fn founder(&self) -> Member {
+    pub(crate) fn first_replica(&self) -> Member {
         Member {
             cluster: ClusterId(self.installation.0),
-            replica: FOUNDER,
+            replica: FIRST_REPLICA,
         }
     }
 
     /// Whether the cluster was started with this data directory.
-    pub(crate) fn is_founder(&self) -> bool {
+    pub(crate) fn is_first_replica(&self) -> bool {
         let member = self.member;
         member.is_some_and(|member| member.cluster.0 == self.installation.0)
     }
@@ -77,7 +77,7 @@ impl Identity {
     }
 }
 
-impl fmt::Display for Identity {
+impl fmt::Display for DiskIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
@@ -95,7 +95,7 @@ impl fmt::Display for Identity {
     }
 }
 
-fn parse(text: &str) -> Option<Identity> {
+fn parse(text: &str) -> Option<DiskIdentity> {
     let value = |name: &str| {
         let mut lines = text.lines().filter_map(|line| line.split_once('='));
         let (_, value) = lines.find(|(key, _)| key.trim() == name)?;
@@ -109,7 +109,7 @@ fn parse(text: &str) -> Option<Identity> {
             replica: ReplicaId(replica?.parse().ok()?),
         }),
     };
-    Some(Identity {
+    Some(DiskIdentity {
         installation,
         member,
         left: value("left") == Some("true"),
@@ -124,8 +124,8 @@ mod tests {
     fn an_identity_is_read_back_as_it_was_written() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("identity");
-        assert_eq!(Identity::read(&path).unwrap(), None);
-        let mut identity = Identity::new();
+        assert_eq!(DiskIdentity::read(&path).unwrap(), None);
+        let mut identity = DiskIdentity::new();
         for member in [
             None,
             Some(Member {
@@ -136,7 +136,7 @@ mod tests {
             identity.member = member;
             identity.left = member.is_some();
             identity.write(&path).unwrap();
-            assert_eq!(Identity::read(&path).unwrap(), Some(identity));
+            assert_eq!(DiskIdentity::read(&path).unwrap(), Some(identity));
         }
     }
 
@@ -144,8 +144,10 @@ mod tests {
     fn an_identity_with_half_a_place_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("identity");
-        let text = Identity::new().to_string();
+        let text = DiskIdentity::new().to_string();
         std::fs::write(&path, format!("{text}replica = 3\n")).unwrap();
-        assert!(matches!(Identity::read(&path), Err(Error::Damaged(d)) if d.record == "identity"));
+        assert!(
+            matches!(DiskIdentity::read(&path), Err(Error::Damaged(d)) if d.record == "identity")
+        );
     }
 }

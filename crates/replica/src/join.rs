@@ -17,7 +17,7 @@ use tonic::Code;
 
 use crate::config::{BootstrapConfig, Config};
 use crate::error::Error;
-use crate::identity::{ClusterId, Identity, Member};
+use crate::identity::{ClusterId, DiskIdentity, Member};
 use crate::local::Local;
 use crate::peer_status::names;
 use crate::peers::Peers;
@@ -34,8 +34,8 @@ const ASK_EVERY: Duration = Duration::from_millis(300);
 /// Interval between checks for a leader.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 
-/// The id that the founder of a cluster gets from the log.
-pub(crate) const FOUNDER: ReplicaId = ReplicaId(1);
+/// The id that the first replica of a cluster gets from the log.
+pub(crate) const FIRST_REPLICA: ReplicaId = ReplicaId(1);
 
 /// Waits until this replica has joined a cluster, or may start one.
 ///
@@ -46,10 +46,10 @@ pub(crate) async fn find_place(
     config: &Config,
     peers: &Peers,
     security: &Security,
-    identity: &Identity,
+    identity: &DiskIdentity,
     peer_address: &str,
 ) -> Result<Member, Error> {
-    let newcomer = Newcomer {
+    let newcomer = Joiner {
         config,
         peers,
         security,
@@ -82,7 +82,7 @@ pub(crate) async fn find_place(
             && let Ok(hellos) = hellos
             && may_found(expect, (identity.installation, peer_address), &hellos)
         {
-            return Ok(identity.founder());
+            return Ok(identity.first_replica());
         }
         if waits.is_empty() {
             waits.push("waiting for other replicas, or for one that starts a cluster".to_owned());
@@ -117,7 +117,7 @@ fn may_found(
 }
 
 async fn hello(peers: &Peers, peer: &str) -> Result<wire::HelloResponse, String> {
-    let mut client = peers.stranger(peer)?;
+    let mut client = peers.joining_client(peer)?;
     let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(wire::HelloRequest {}));
     let answer = asked.await.map_err(|_| "no answer in time".to_owned())?;
     let answer = answer.map_err(|status| status.message().to_owned())?;
@@ -139,15 +139,15 @@ impl From<String> for Unjoined {
 }
 
 /// A replica that wants to join a cluster.
-struct Newcomer<'a> {
+struct Joiner<'a> {
     config: &'a Config,
     peers: &'a Peers,
     security: &'a Security,
-    identity: &'a Identity,
+    identity: &'a DiskIdentity,
     peer_address: &'a str,
 }
 
-impl Newcomer<'_> {
+impl Joiner<'_> {
     /// Number of replicas that start a cluster together. A replica with a join token never starts one.
     fn expect(&self) -> Option<usize> {
         let has_ticket = match self.security {
@@ -177,7 +177,7 @@ impl Newcomer<'_> {
             request.certificate_request = asked.into();
         }
         sign_join(&self.config.keyring, challenge, &mut request);
-        let mut client = self.peers.stranger(peer)?;
+        let mut client = self.peers.joining_client(peer)?;
         let joining = tokio::time::timeout(self.config.timing.propose, client.join(request));
         let answer = joining.await.map_err(|_| "no answer in time".to_owned())?;
         let answer = answer.map_err(|status| match status.code() {
@@ -206,13 +206,13 @@ impl Newcomer<'_> {
 }
 
 /// Starts the cluster, or completes an interrupted start: an earlier session may have ended after any step.
-pub(crate) async fn found_if_founder(
+pub(crate) async fn bootstrap_if_first(
     local: &Local,
     config: &Config,
-    identity: &Identity,
+    identity: &DiskIdentity,
     peer_address: &str,
 ) -> Result<(), Error> {
-    if local.me != identity.founder() || is_founded(local) {
+    if local.me != identity.first_replica() || is_bootstrapped(local) {
         return Ok(());
     }
     let stopped = |e: &dyn std::fmt::Display| Error::Stopped(e.to_string());
@@ -221,11 +221,11 @@ pub(crate) async fn found_if_founder(
     if !initialized {
         bootstrap.ok_or_else(unfinished)?;
         let me = Peer::new(peer_address);
-        let members = BTreeMap::from([(FOUNDER.0, me)]);
+        let members = BTreeMap::from([(FIRST_REPLICA.0, me)]);
         let begun = local.raft.initialize(members).await;
         begun.map_err(|e| stopped(&e))?;
     }
-    while !is_founded(local) {
+    while !is_bootstrapped(local) {
         if local.leads() {
             let bootstrap = bootstrap.ok_or_else(unfinished)?;
             propose_bootstrap(local, config, identity, peer_address, bootstrap).await?;
@@ -236,14 +236,14 @@ pub(crate) async fn found_if_founder(
     Ok(())
 }
 
-fn is_founded(local: &Local) -> bool {
+fn is_bootstrapped(local: &Local) -> bool {
     local.views.state().meta.settings.is_some()
 }
 
 async fn propose_bootstrap(
     local: &Local,
     config: &Config,
-    identity: &Identity,
+    identity: &DiskIdentity,
     peer_address: &str,
     bootstrap: &BootstrapConfig,
 ) -> Result<(), Error> {
@@ -256,7 +256,7 @@ async fn propose_bootstrap(
         api_address: config.api_address.clone(),
     });
     match propose::propose(local, command).await?.outcome {
-        Ok(Done::Replica(FOUNDER)) | Err(Refusal::AlreadyBootstrapped) => {
+        Ok(Done::Replica(FIRST_REPLICA)) | Err(Refusal::AlreadyBootstrapped) => {
             tracing::info!("started a new cluster");
             Ok(())
         }
@@ -274,7 +274,7 @@ fn unfinished() -> Error {
 /// Sends the current addresses of this replica to the cluster, if they have changed.
 pub(crate) async fn announce(
     local: Arc<Local>,
-    identity: Identity,
+    identity: DiskIdentity,
     peer_address: String,
     api_address: String,
 ) {

@@ -95,7 +95,7 @@ pub(crate) async fn run(local: Arc<Local>) {
                     (Ok(_), Some((_, after, subject))) => reach(after, &subject),
                     (Ok(_), None) => {}
                     (Err(error), _) => {
-                        tracing::warn!(command = name, %error, "a duty of the leader was not done");
+                        tracing::warn!(command = name, %error, "leader task failed");
                     }
                 }
             });

@@ -67,12 +67,12 @@ mod view;
 
 pub use backup::{BackupError, backup, read_backup};
 pub use clock::SystemClock;
-pub use config::{BootstrapConfig, BuiltInTls, CACHE_BYTES, Config, Timing, Tls, TlsFiles};
+pub use config::{BootstrapConfig, BuiltInTls, CACHE_BYTES, Config, PeerTlsFiles, RaftTiming, Tls};
 pub use durable::{Damage, SyncPolicy};
 pub use error::Error;
-pub use evermint_protocol::voters::Health;
+pub use evermint_protocol::voters::VoterHealth;
 pub use metrics::Metrics;
 pub use node::Node;
-pub use peer_status::{Backups, ReplicaStatus};
+pub use peer_status::{BackupStatus, ReplicaStatus};
 pub use restart::{init, recover, restore};
-pub use status::{LogStatus, Role, Status};
+pub use status::{LogStatus, RaftRole, Status};

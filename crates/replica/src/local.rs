@@ -10,16 +10,16 @@ use evermint_core::time::MonoMs;
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
 use evermint_protocol::reader::Freshness;
-use evermint_protocol::voters::{Health, Members};
+use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 use openraft::ServerState;
 
 use crate::batch::Batcher;
 use crate::clock::Timekeeper;
-use crate::config::{Config, Timing};
+use crate::config::{Config, RaftTiming};
 use crate::identity::Member;
 use crate::leader_tasks::LeaderTasks;
-use crate::peer_status::{Backups, PeerStatus, Report};
-use crate::peers::{Client, Lane, Peers};
+use crate::peer_status::{BackupStatus, HeartbeatReport, PeerStatus};
+use crate::peers::{Lane, PeerClient, Peers};
 use crate::raft::{Metrics, Raft};
 use crate::refused::RefusedJoins;
 use crate::stamp::Stamper;
@@ -36,7 +36,7 @@ pub(crate) struct Local {
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) batcher: Batcher,
     pub(crate) leader_tasks: LeaderTasks,
-    pub(crate) timing: Timing,
+    pub(crate) timing: RaftTiming,
     /// The names of the key-encryption keys that this replica has.
     pub(crate) keks: Vec<String>,
     /// Whether this replica is about to stop, and should own no shards.
@@ -45,7 +45,7 @@ pub(crate) struct Local {
     pub(crate) removed: AtomicBool,
     /// Whether the state of this replica differs from that of the majority.
     pub(crate) differs: AtomicBool,
-    pub(crate) backups: Mutex<Backups>,
+    pub(crate) backups: Mutex<BackupStatus>,
     pub(crate) refused: RefusedJoins,
     pub(crate) stamper: Stamper,
     /// The log contains nothing up to this position.
@@ -115,8 +115,8 @@ impl Local {
     }
 
     /// The report of this replica about itself.
-    pub(crate) fn report(&self) -> Report {
-        Report {
+    pub(crate) fn report(&self) -> HeartbeatReport {
+        HeartbeatReport {
             session: self.session,
             at: self.clock.boot(),
             wall: self.clock.wall(),
@@ -129,7 +129,7 @@ impl Local {
     }
 
     /// The scheduled backups of this replica.
-    pub(crate) fn backups(&self) -> Backups {
+    pub(crate) fn backups(&self) -> BackupStatus {
         let backups = self.backups.lock();
         backups.unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -164,10 +164,10 @@ impl Local {
     }
 
     /// The health of all registered replicas, as the leader last reported it.
-    pub(crate) fn health(&self) -> Members {
+    pub(crate) fn health(&self) -> RegisteredReplicas {
         let known = self.peer_status.health();
         let state = self.views.state();
-        let health = |id: &ReplicaId| known.get(id).copied().unwrap_or(Health::Silent);
+        let health = |id: &ReplicaId| known.get(id).copied().unwrap_or(VoterHealth::Silent);
         state.replicas.keys().map(|id| (*id, health(id))).collect()
     }
 
@@ -185,7 +185,7 @@ impl Local {
         members.get_node(&replica.0).is_none()
     }
 
-    pub(crate) fn client(&self, replica: ReplicaId) -> Result<Client, String> {
+    pub(crate) fn client(&self, replica: ReplicaId) -> Result<PeerClient, String> {
         let address = self.address(replica);
         let address = address.ok_or_else(|| format!("no address of replica {replica} is known"))?;
         self.peers.client(replica, &address, Lane::Bulk)

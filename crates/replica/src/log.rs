@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_the_state_machine_has_not_written_is_not_cut_off() {
+    async fn entries_that_the_state_machine_has_not_written_are_not_purged() {
         let disk = Disk::new();
         let mut log = disk.log();
         append(&mut log, 1, 0..10).await;
@@ -626,7 +626,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_was_elected_before_a_restart_was_not_and_who_voted_has_voted() {
+    async fn a_restart_ends_leadership_and_keeps_the_vote() {
         let disk = Disk::new();
         for (vote, me, expected) in [
             (Vote::new(3, 7), 7, Vote::new(3, 7)),

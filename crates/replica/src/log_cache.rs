@@ -15,10 +15,10 @@ const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A cache of one log. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct LogCache(Arc<Mutex<Cache>>);
+pub(crate) struct LogCache(Arc<Mutex<CachedEntries>>);
 
 #[derive(Debug, Default)]
-struct Cache {
+struct CachedEntries {
     /// The index after the last entry.
     next: u64,
     lengths: VecDeque<u32>,
@@ -111,7 +111,7 @@ impl LogCache {
         Some(first + removed.count() as u64 - 1)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Cache> {
+    fn lock(&self) -> MutexGuard<'_, CachedEntries> {
         // No step in between can panic.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

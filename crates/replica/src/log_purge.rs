@@ -3,7 +3,7 @@
 //! - When the log is too long, a snapshot replaces its older half.
 //! - A deleted or replaced secret leaves the state at once, but the log still has it, encrypted. Each replica purges its
 //!   log up to that command as soon as all others have applied it. So a replica that restarts continues with the log,
-//!   and needs no snapshot. After [`Timing::absence`](crate::Timing::absence) nothing waits for it any more.
+//!   and needs no snapshot. After [`RaftTiming::absence`](crate::RaftTiming::absence) nothing waits for it any more.
 //!
 //! Heartbeats contain the purged position, so operators see when no log has the secrets. Freed space of the store and
 //! the disk is not overwritten.

@@ -8,8 +8,10 @@ use std::time::Duration;
 use evermint_core::command::{Command, Proposal, RemoveReplica};
 use evermint_core::id::{ReplicaId, RequestId};
 use evermint_core::state::State;
-use evermint_protocol::membership::{Membership, Step, next_step};
-use evermint_protocol::voters::{Contact, Members, Observer, check_choice, check_removal};
+use evermint_protocol::membership::{Membership, MembershipStep, next_step};
+use evermint_protocol::voters::{
+    Contact, Observer, RegisteredReplicas, check_choice, check_removal,
+};
 use openraft::ChangeMembers;
 use uuid::Uuid;
 
@@ -99,7 +101,12 @@ fn look_every(local: &Local) -> Duration {
 }
 
 /// Determines the health of all registered replicas, and stores it for operators.
-fn observe(local: &Local, state: &State, metrics: &Metrics, observer: &mut Observer) -> Members {
+fn observe(
+    local: &Local,
+    state: &State,
+    metrics: &Metrics,
+    observer: &mut Observer,
+) -> RegisteredReplicas {
     let now = local.clock.boot();
     let heard = local.peer_status.each(|report| report.at);
     let contact = |id: &ReplicaId| Contact {
@@ -170,7 +177,7 @@ fn voters(membership: &StoredMembership) -> BTreeSet<ReplicaId> {
 }
 
 /// Describes the problem of each missing replica.
-fn problems(missing: &BTreeSet<ReplicaId>, members: &Members) -> String {
+fn problems(missing: &BTreeSet<ReplicaId>, members: &RegisteredReplicas) -> String {
     let problem = |id: &ReplicaId| match members.get(id).map(|health| health.answers()) {
         Some(true) => format!("replica {id} is not ready to vote"),
         Some(false) => {
@@ -182,16 +189,16 @@ fn problems(missing: &BTreeSet<ReplicaId>, members: &Members) -> String {
     problems.join(", ")
 }
 
-async fn take(local: &Local, step: Step) -> Result<(), String> {
+async fn take(local: &Local, step: MembershipStep) -> Result<(), String> {
     let ids = |ids: BTreeSet<ReplicaId>| ids.into_iter().map(|id| id.0).collect();
     let change = match step {
-        Step::AddLearner(id, address) => {
+        MembershipStep::AddLearner(id, address) => {
             ChangeMembers::AddNodes(BTreeMap::from([(id.0, Peer::new(&address))]))
         }
         // A replica that loses its vote stays as a standby.
-        Step::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
-        Step::DropLearners(learners) => ChangeMembers::RemoveNodes(ids(learners)),
-        Step::RemoveReplica(replica) => {
+        MembershipStep::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
+        MembershipStep::DropLearners(learners) => ChangeMembers::RemoveNodes(ids(learners)),
+        MembershipStep::RemoveReplica(replica) => {
             let request = RequestId(Uuid::new_v4().as_u128());
             let command = Command::RemoveReplica(RemoveReplica { replica });
             let done = local

@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 
 use crate::elections::Behind;
 use crate::peer_status::PeerStatus;
-use crate::peers::{Client, Lane, Peers};
+use crate::peers::{Lane, PeerClient, Peers};
 use crate::raft::{Peer, TypeConfig};
 use crate::snapshot;
 use crate::stored::{Members, from_wire, payload_bytes, to_wire, vote_from_wire, vote_to_wire};
@@ -42,8 +42,8 @@ pub(crate) struct Network {
     /// The part of this replica's log that is on its disk.
     pub(crate) log: Synced,
     /// Time after which a leader whose disk does not answer stops sending, so that another replica is elected.
-    pub(crate) disk_patience: Duration,
-    /// Pause between two tries to reach a peer: short, so that a restarted replica hears from its leader
+    pub(crate) disk_timeout: Duration,
+    /// Pause between two tries to reach a peer: short, so that a restarted replica is reached by its leader
     /// before it stands for election.
     pub(crate) retry: Duration,
     /// Timeout of one snapshot.
@@ -135,7 +135,7 @@ struct Route {
 }
 
 impl Route {
-    fn client(&self, lane: Lane) -> Result<Client, Status> {
+    fn client(&self, lane: Lane) -> Result<PeerClient, Status> {
         let known = self.network.peer_status.address(self.to);
         let address = known.as_ref().unwrap_or(&self.address);
         let client = self.network.peers.client(self.to, address, lane);
@@ -151,7 +151,7 @@ impl Route {
         request: AppendEntriesRequest<TypeConfig>,
     ) -> Result<AppendEntriesResponse<u64>, Status> {
         let log = &self.network.log;
-        if log.hangs(self.network.disk_patience) {
+        if log.hangs(self.network.disk_timeout) {
             return Err(Status::unavailable("the leader's disk does not answer"));
         }
         let has_entries = !request.entries.is_empty();
@@ -178,7 +178,7 @@ impl Route {
             Some(Appended::HigherVote(vote)) => {
                 Ok(AppendEntriesResponse::HigherVote(vote_from_wire(vote)))
             }
-            None => Err(Status::internal("an append without a result")),
+            None => Err(Status::internal("the append response contains no result")),
         }
     }
 
@@ -196,7 +196,7 @@ impl Route {
         }
         let vote = response.vote.map(vote_from_wire);
         Ok(VoteResponse::new(
-            vote.ok_or_else(|| Status::internal("a vote without a vote"))?,
+            vote.ok_or_else(|| Status::internal("the vote response contains no vote"))?,
             last,
             response.granted,
         ))
@@ -231,7 +231,7 @@ impl Route {
         let response = client.install_snapshot(messages).await?;
         let vote = response.into_inner().vote.map(vote_from_wire);
         vote.map(SnapshotResponse::new)
-            .ok_or_else(|| Status::internal("an installation without a vote"))
+            .ok_or_else(|| Status::internal("the snapshot response contains no vote"))
     }
 }
 

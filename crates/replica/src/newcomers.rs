@@ -18,12 +18,12 @@ const UNFINISHED_MAX: usize = 4_096;
 
 /// A service for new replicas with a limited number of unfinished calls.
 #[derive(Clone)]
-pub(crate) struct Newcomers<S> {
+pub(crate) struct JoinLimiter<S> {
     service: S,
     calls: Arc<NewestCalls>,
 }
 
-impl<S> Newcomers<S> {
+impl<S> JoinLimiter<S> {
     pub(crate) fn new(service: S) -> Self {
         Self {
             service,
@@ -32,11 +32,11 @@ impl<S> Newcomers<S> {
     }
 }
 
-impl<S: NamedService> NamedService for Newcomers<S> {
+impl<S: NamedService> NamedService for JoinLimiter<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S> Service<http::Request<Body>> for Newcomers<S>
+impl<S> Service<http::Request<Body>> for JoinLimiter<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
     S::Future: Send + 'static,

@@ -27,15 +27,15 @@ use crate::disk::Disk;
 use crate::durable::WeakStore;
 use crate::elections::Behind;
 use crate::error::Error;
-use crate::identity::Identity;
+use crate::identity::DiskIdentity;
 use crate::local::Local;
 use crate::metrics::Metrics;
 use crate::network::Network;
-use crate::peer_status::{Backups, PeerStatus};
+use crate::peer_status::{BackupStatus, PeerStatus};
 use crate::peers::Peers;
 use crate::raft::Raft;
 use crate::security::Security;
-use crate::server::Door;
+use crate::server::ServerState;
 use crate::status::Status;
 use crate::{
     correction, disk, elections, handover, heartbeat, join, leader_tasks, log_purge, members,
@@ -43,7 +43,7 @@ use crate::{
 };
 
 /// How long a stopping replica waits for unfinished work.
-const SHUTDOWN_PATIENCE: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running replica. Clones share it. Dropping the last one stops it like a crash;
 /// [`shutdown`](Self::shutdown) stops it in good order.
@@ -52,7 +52,7 @@ pub struct Node(Arc<Inner>);
 
 struct Inner {
     local: Arc<Local>,
-    identity: Identity,
+    identity: DiskIdentity,
     data_dir: PathBuf,
     store: WeakStore,
     listen: SocketAddr,
@@ -95,14 +95,14 @@ impl Node {
         let stop = CancellationToken::new();
         let stop_on_drop = stop.clone().drop_guard();
         let tasks = TaskTracker::new();
-        let door = Arc::new(Door::new(
+        let state = Arc::new(ServerState::new(
             disk.identity.installation,
             peer_address.clone(),
             &config,
             disk.identity.member,
             security.clone(),
         ));
-        tasks.spawn(server::serve(incoming, door.clone(), stop.clone()));
+        tasks.spawn(server::serve(incoming, state.clone(), stop.clone()));
 
         let peers = Peers::new(security.clone(), Arc::clone(&config.keyring));
         let mut identity = disk.identity;
@@ -112,7 +112,7 @@ impl Node {
             Security::Files(_) | Security::Plain => true,
         };
         let me = match identity.member {
-            Some(me) if is_known || identity.is_founder() => me,
+            Some(me) if is_known || identity.is_first_replica() => me,
             _ => {
                 if config.peers.is_empty() && config.expect().is_none() {
                     let problem = "this replica is in no cluster: start a new one with \
@@ -123,7 +123,7 @@ impl Node {
                     join::find_place(&config, &peers, &security, &identity, &peer_address).await?;
                 identity.member = Some(me);
                 identity.write(&config.data_dir.join(disk::IDENTITY))?;
-                let _ = door.member.set(me);
+                let _ = state.member.set(me);
                 tracing::info!(replica = %me.replica, "joined a cluster");
                 me
             }
@@ -141,7 +141,7 @@ impl Node {
             peer_status: peer_status.clone(),
             behind: behind.clone(),
             log: disk.log.synced(),
-            disk_patience: config.timing.election_timeout_min,
+            disk_timeout: config.timing.election_timeout_min,
             retry: config.timing.heartbeat,
             snapshot_deadline: config.timing.snapshot,
         };
@@ -178,12 +178,12 @@ impl Node {
         }));
         let stopping = stop_raft(node.0.local.raft.clone(), node.0.stop.clone());
         node.0.tasks.spawn(stopping);
-        let taken = door.local.set(node.0.local.clone());
+        let taken = state.local.set(node.0.local.clone());
         debug_assert!(taken.is_ok(), "set once");
         node.spawn(elections::run(node.0.local.clone(), behind));
-        join::found_if_founder(&node.0.local, &config, &identity, &node.0.peer_address).await?;
+        join::bootstrap_if_first(&node.0.local, &config, &identity, &node.0.peer_address).await?;
         if let Security::BuiltIn(built_in) = security {
-            if identity.is_founder() {
+            if identity.is_first_replica() {
                 built_in.found(&node.0.local).await?;
             }
             node.spawn(security::keep(built_in, node.0.local.clone()));
@@ -247,7 +247,7 @@ impl Node {
     }
 
     /// Sets the state of this replica's scheduled backups for the cluster status.
-    pub fn report_backups(&self, backups: Backups) {
+    pub fn report_backups(&self, backups: BackupStatus) {
         let known = &self.0.local.backups;
         *known.lock().unwrap_or_else(PoisonError::into_inner) = backups;
     }
@@ -372,11 +372,8 @@ impl Node {
                 closed.await;
             }
         };
-        if tokio::time::timeout(SHUTDOWN_PATIENCE, ended)
-            .await
-            .is_err()
-        {
-            tracing::warn!("the replica did not end in time");
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, ended).await.is_err() {
+            tracing::warn!("replica shutdown timed out");
         }
     }
 }
@@ -462,6 +459,6 @@ fn raft_config(config: &Config) -> Result<openraft::Config, Error> {
 async fn stop_raft(raft: Raft, stop: CancellationToken) {
     stop.cancelled().await;
     if let Err(error) = raft.shutdown().await {
-        tracing::error!(%error, "Raft did not end well");
+        tracing::error!(%error, "Raft shutdown failed");
     }
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_proto::replica::v1 as wire;
-use evermint_protocol::voters::{Health, Members};
+use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 
 use crate::clock::Timekeeper;
 use crate::heartbeat;
@@ -29,21 +29,21 @@ pub(crate) struct PeerStatus {
     clock: Timekeeper,
     views: Arc<Views>,
     senders: Mutex<BTreeMap<ReplicaId, Sender>>,
-    reports: Mutex<BTreeMap<ReplicaId, Report>>,
-    health: Mutex<Members>,
+    reports: Mutex<BTreeMap<ReplicaId, HeartbeatReport>>,
+    health: Mutex<RegisteredReplicas>,
 }
 
 /// The sender of a message.
 #[derive(Clone, Debug, Default)]
 struct Sender {
-    address: Option<Address>,
+    address: Option<ReportedAddress>,
     /// Its wall clock reading, and the time of the message since boot.
     wall: Option<(UnixMs, MonoMs)>,
 }
 
 /// The address that a replica reported.
 #[derive(Clone, Debug)]
-struct Address {
+struct ReportedAddress {
     address: String,
     /// The address in the state at that time. If the state has another one now, that one is newer.
     registered: Option<String>,
@@ -51,7 +51,7 @@ struct Address {
 
 /// The report of a replica about itself, from a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Report {
+pub(crate) struct HeartbeatReport {
     pub(crate) session: SessionId,
     /// The time of the heartbeat since boot.
     pub(crate) at: MonoMs,
@@ -63,12 +63,12 @@ pub(crate) struct Report {
     pub(crate) keks: Vec<String>,
     /// The newest feature level that its version knows.
     pub(crate) feature_level: u32,
-    pub(crate) backups: Backups,
+    pub(crate) backups: BackupStatus,
 }
 
 /// The scheduled backups of a replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Backups {
+pub struct BackupStatus {
     /// The date of the newest one.
     pub newest: Option<UnixMs>,
     /// Why the last attempt failed; empty if it did not.
@@ -78,7 +78,7 @@ pub struct Backups {
 /// Maximum length of a problem with a backup, in characters.
 const PROBLEM_MAX: usize = 300;
 
-impl Backups {
+impl BackupStatus {
     pub(crate) fn to_wire(&self) -> wire::Backups {
         wire::Backups {
             newest_ms: self.newest.map(|at| at.0),
@@ -111,7 +111,7 @@ pub struct ReplicaStatus {
     /// The difference between its wall clock and real time in milliseconds.
     pub ahead_ms: i64,
     /// Its scheduled backups.
-    pub backups: Backups,
+    pub backups: BackupStatus,
 }
 
 impl PeerStatus {
@@ -145,7 +145,7 @@ impl PeerStatus {
         }
         let registered = self.registered(replica);
         let address = address.to_owned();
-        lock(&self.senders).entry(replica).or_default().address = Some(Address {
+        lock(&self.senders).entry(replica).or_default().address = Some(ReportedAddress {
             address,
             registered,
         });
@@ -188,17 +188,17 @@ impl PeerStatus {
     }
 
     /// Stores the report of a replica.
-    pub(crate) fn set_report(&self, replica: ReplicaId, report: Report) {
+    pub(crate) fn set_report(&self, replica: ReplicaId, report: HeartbeatReport) {
         lock(&self.reports).insert(replica, report);
     }
 
     /// Replaces all reports by those that the leader sent. Replicas without one are not members any more.
-    pub(crate) fn set_reports(&self, reports: Vec<wire::Heard>) {
+    pub(crate) fn set_reports(&self, reports: Vec<wire::PeerReport>) {
         let now = self.clock.boot();
         let reports = reports.into_iter().filter_map(|report| {
             let session = <[u8; 16]>::try_from(&report.session[..]).ok()?;
             let id = ReplicaId(report.replica);
-            let report = Report {
+            let report = HeartbeatReport {
                 session: SessionId(u128::from_be_bytes(session)),
                 at: now - Duration::from_millis(report.age_ms),
                 wall: UnixMs(report.wall_ms),
@@ -206,7 +206,7 @@ impl PeerStatus {
                 erased: Position(report.erased),
                 keks: names(report.keks),
                 feature_level: report.feature_level,
-                backups: Backups::from_wire(report.backups),
+                backups: BackupStatus::from_wire(report.backups),
             };
             Some((id, report))
         });
@@ -214,10 +214,10 @@ impl PeerStatus {
     }
 
     /// All reports, for the other replicas.
-    pub(crate) fn reports(&self) -> Vec<wire::Heard> {
+    pub(crate) fn reports(&self) -> Vec<wire::PeerReport> {
         let now = self.clock.boot();
         let reports = lock(&self.reports);
-        let reports = reports.iter().map(|(replica, report)| wire::Heard {
+        let reports = reports.iter().map(|(replica, report)| wire::PeerReport {
             replica: replica.0,
             session: report.session.0.to_be_bytes().to_vec().into(),
             age_ms: millis(now.since(report.at)),
@@ -232,7 +232,7 @@ impl PeerStatus {
     }
 
     /// Returns one value of each report.
-    pub(crate) fn each<T>(&self, value: impl Fn(&Report) -> T) -> BTreeMap<ReplicaId, T> {
+    pub(crate) fn each<T>(&self, value: impl Fn(&HeartbeatReport) -> T) -> BTreeMap<ReplicaId, T> {
         let reports = lock(&self.reports);
         reports
             .iter()
@@ -263,11 +263,11 @@ impl PeerStatus {
     }
 
     /// Stores the health of the registered replicas, as the leader sees it.
-    pub(crate) fn set_health(&self, members: Members) {
+    pub(crate) fn set_health(&self, members: RegisteredReplicas) {
         *lock(&self.health) = members;
     }
 
-    pub(crate) fn health(&self) -> Members {
+    pub(crate) fn health(&self) -> RegisteredReplicas {
         lock(&self.health).clone()
     }
 }
@@ -277,29 +277,29 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Encodes the health of the replicas for a message.
-pub(crate) fn health_to_wire(members: Members) -> Vec<wire::Judgement> {
-    let judgement = |(replica, health): (ReplicaId, Health)| wire::Judgement {
+pub(crate) fn health_to_wire(members: RegisteredReplicas) -> Vec<wire::ReplicaHealth> {
+    let entry = |(replica, health): (ReplicaId, VoterHealth)| wire::ReplicaHealth {
         replica: replica.0,
         health: match health {
-            Health::Stable => wire::Health::Stable,
-            Health::Settling => wire::Health::Settling,
-            Health::Silent => wire::Health::Silent,
-            Health::Lost => wire::Health::Lost,
+            VoterHealth::Stable => wire::Health::Stable,
+            VoterHealth::Settling => wire::Health::Settling,
+            VoterHealth::Silent => wire::Health::Silent,
+            VoterHealth::Lost => wire::Health::Lost,
         }
         .into(),
     };
-    members.into_iter().map(judgement).collect()
+    members.into_iter().map(entry).collect()
 }
 
-pub(crate) fn health_from_wire(judgements: Vec<wire::Judgement>) -> Members {
-    let health = |judgement: &wire::Judgement| match judgement.health() {
-        wire::Health::Stable => Health::Stable,
-        wire::Health::Settling => Health::Settling,
-        wire::Health::Lost => Health::Lost,
-        wire::Health::Silent | wire::Health::Unspecified => Health::Silent,
+pub(crate) fn health_from_wire(replica_health: Vec<wire::ReplicaHealth>) -> RegisteredReplicas {
+    let health = |entry: &wire::ReplicaHealth| match entry.health() {
+        wire::Health::Stable => VoterHealth::Stable,
+        wire::Health::Settling => VoterHealth::Settling,
+        wire::Health::Lost => VoterHealth::Lost,
+        wire::Health::Silent | wire::Health::Unspecified => VoterHealth::Silent,
     };
-    let judgements = judgements.iter();
-    judgements
+    let replica_health = replica_health.iter();
+    replica_health
         .map(|j| (ReplicaId(j.replica), health(j)))
         .collect()
 }
@@ -337,7 +337,7 @@ pub(crate) async fn search(local: Arc<Local>, peers: Vec<String>) {
 /// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a
 /// message to that replica there.
 async fn meet(local: &Local, address: &str) -> Result<(), String> {
-    let mut client = local.peers.stranger(address)?;
+    let mut client = local.peers.joining_client(address)?;
     let hello = tokio::time::timeout(HELLO_TIMEOUT, client.hello(wire::HelloRequest {}));
     let hello = hello.await.map_err(|_| "no answer in time".to_owned())?;
     let hello = hello.map_err(|e| e.message().to_owned())?.into_inner();
@@ -390,7 +390,7 @@ mod tests {
     fn a_follower_has_the_reports_of_its_leader_and_their_age() {
         let (leader, follower) = (peer_status().0, peer_status().0);
         let now = leader.clock.boot();
-        let report = |age| Report {
+        let report = |age| HeartbeatReport {
             session: SessionId(9),
             at: now - Duration::from_millis(age),
             wall: UnixMs(7_000_000),
@@ -398,7 +398,7 @@ mod tests {
             erased: Position(30),
             keks: vec!["k".to_owned()],
             feature_level: 1,
-            backups: Backups {
+            backups: BackupStatus {
                 newest: Some(UnixMs(6_000_000)),
                 problem: "the disk is full".to_owned(),
             },

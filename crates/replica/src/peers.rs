@@ -14,7 +14,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::identity::Member;
-use crate::security::{Credentials, Names, Security};
+use crate::security::{CertificateNames, ProofSigner, Security};
 
 /// Maximum length of a message between replicas, in bytes: more than an append of one entry of the maximum
 /// size, or a chunk of a snapshot.
@@ -31,7 +31,7 @@ const STREAM_WINDOW: u32 = 4 * 1024 * 1024;
 const CONNECTION_WINDOW: u32 = 8 * 1024 * 1024;
 
 /// A client for calls to another member.
-pub(crate) type Client = ReplicaClient<InterceptedService<Channel, Credentials>>;
+pub(crate) type PeerClient = ReplicaClient<InterceptedService<Channel, ProofSigner>>;
 
 /// The use of a connection. Bulk data does not delay messages for the leader's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ pub(crate) enum Lane {
     Bulk,
 }
 
-type Connections = BTreeMap<(ReplicaId, String, Lane), Client>;
+type PeerConnections = BTreeMap<(ReplicaId, String, Lane), PeerClient>;
 
 /// Connections to other replicas.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ pub(crate) struct Peers {
     security: Security,
     keyring: Arc<Keyring>,
     me: Arc<OnceLock<Member>>,
-    connections: Arc<Mutex<Connections>>,
+    connections: Arc<Mutex<PeerConnections>>,
 }
 
 impl Peers {
@@ -77,7 +77,7 @@ impl Peers {
         replica: ReplicaId,
         address: &str,
         lane: Lane,
-    ) -> Result<Client, String> {
+    ) -> Result<PeerClient, String> {
         let me = self.me.get().ok_or("this replica is in no cluster yet")?;
         let mut connections = self
             .connections
@@ -91,7 +91,7 @@ impl Peers {
         let name = names.map(|names| names.of(replica, Some(address)));
         let name = name.transpose()?.flatten();
         let channel = channel(address, self.security.client(), name)?;
-        let credentials = Credentials::new(&self.keyring, *me, replica);
+        let credentials = ProofSigner::new(&self.keyring, *me, replica);
         let client = ReplicaClient::with_interceptor(channel, credentials)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
@@ -105,10 +105,10 @@ impl Peers {
     ///
     /// # Errors
     /// If `address` is not `host:port`.
-    pub(crate) fn stranger(&self, address: &str) -> Result<AdmissionClient<Channel>, String> {
-        let names = self.security.names().unwrap_or(Names::Hosts);
+    pub(crate) fn joining_client(&self, address: &str) -> Result<AdmissionClient<Channel>, String> {
+        let names = self.security.names().unwrap_or(CertificateNames::Hosts);
         let name = names.of(ReplicaId(0), Some(address))?;
-        let channel = channel(address, self.security.stranger(), name)?;
+        let channel = channel(address, self.security.joining_client(), name)?;
         Ok(AdmissionClient::new(channel))
     }
 }

@@ -70,7 +70,7 @@ pub(crate) async fn propose_for(
                 };
             }
             if own {
-                return Try::Never("this replica does not lead".to_owned());
+                return Try::Never("this replica is not the leader".to_owned());
             }
             forward(local, leader, proposal).await
         }

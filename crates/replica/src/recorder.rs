@@ -78,7 +78,7 @@ impl Recorder {
     pub(crate) fn finish(self) -> Result<Writer, StoreError> {
         drop(self.queue);
         let ended = self.thread.join();
-        let panicked = |_| Damage::new("records", "the thread that writes them panicked");
+        let panicked = |_| Damage::new("records", "the record writer thread panicked");
         ended.map_err(panicked)?
     }
 }

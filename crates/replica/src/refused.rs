@@ -10,7 +10,7 @@ use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
 use evermint_core::command::{Command, RecordRefusals};
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
-use evermint_protocol::refusals::Refusals;
+use evermint_protocol::refusals::DeniedCallGroups;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_secs(60);
 
 /// Reason why a join was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Reason {
+pub(crate) enum JoinRefusal {
     /// The request had no join token, or no certificate.
     NothingShown,
     /// The token or the certificate does not allow a join.
@@ -34,7 +34,7 @@ pub(crate) enum Reason {
     AnotherKek,
 }
 
-impl Reason {
+impl JoinRefusal {
     /// Returns the reason if a call was refused because of its sender.
     pub(crate) fn of(status: &Status) -> Option<Self> {
         match status.code() {
@@ -56,13 +56,19 @@ impl Reason {
 /// Refusals that are not recorded yet.
 #[derive(Default)]
 pub(crate) struct RefusedJoins {
-    waiting: Mutex<Refusals>,
+    waiting: Mutex<DeniedCallGroups>,
     more: Notify,
 }
 
 impl RefusedJoins {
     /// Counts a refusal by the replica `me`.
-    pub(crate) fn note(&self, me: ReplicaId, from: Option<IpAddr>, reason: Reason, now: UnixMs) {
+    pub(crate) fn note(
+        &self,
+        me: ReplicaId,
+        from: Option<IpAddr>,
+        reason: JoinRefusal,
+        now: UnixMs,
+    ) {
         let by = Origin {
             who: "unknown".to_owned(),
             from: from.map(|ip| ip.to_string()).unwrap_or_default(),
@@ -78,7 +84,7 @@ impl RefusedJoins {
         self.more.notify_one();
     }
 
-    fn lock(&self) -> MutexGuard<'_, Refusals> {
+    fn lock(&self) -> MutexGuard<'_, DeniedCallGroups> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

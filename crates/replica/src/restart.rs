@@ -19,7 +19,7 @@ use crate::config::{CACHE_BYTES, Config};
 use crate::disk::{self, Disk};
 use crate::durable::{Store, SyncPolicy, create_dir};
 use crate::error::Error;
-use crate::identity::{ClusterId, Identity, Member};
+use crate::identity::{ClusterId, DiskIdentity, Member};
 use crate::log::LogStore;
 use crate::machine;
 use crate::raft::{Peer, SnapshotMeta, StoredMembership};
@@ -43,7 +43,7 @@ pub async fn init(data_dir: &Path) -> Result<(), Error> {
     if identity.member.is_some() {
         return Err(used(data_dir));
     }
-    identity.member = Some(identity.founder());
+    identity.member = Some(identity.first_replica());
     identity.write(&data_dir.join(disk::IDENTITY))?;
     let closed = disk.store.closed();
     drop(disk);
@@ -78,7 +78,7 @@ pub async fn restore(config: &Config, state: State) -> Result<Restarted, Error> 
 /// # Errors
 /// Errors of either directory.
 pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Error> {
-    if Identity::read(&survivor.join(disk::IDENTITY))?.is_none() {
+    if DiskIdentity::read(&survivor.join(disk::IDENTITY))?.is_none() {
         let problem = format!(
             "{} is not the data directory of a replica",
             survivor.display()
@@ -91,9 +91,12 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
         machine,
         ..
     } = Disk::open(survivor, config.cache_bytes, clock()).await?;
-    let member = identity
-        .member
-        .ok_or_else(|| Error::Config(format!("{} is of no cluster yet", survivor.display())))?;
+    let member = identity.member.ok_or_else(|| {
+        Error::Config(format!(
+            "{} does not belong to a cluster yet",
+            survivor.display()
+        ))
+    })?;
     let mut state = machine.views().state().as_ref().clone();
     // Each entry of the log may have been acknowledged. It is applied only to the copy, so that the old
     // directory stays usable if the majority returns.
@@ -124,7 +127,7 @@ async fn begin(
     if path.join(disk::IDENTITY).exists() || path.join(disk::STORE).exists() {
         return Err(used(path));
     }
-    let mut identity = Identity::new();
+    let mut identity = DiskIdentity::new();
     let peer_address = config.peer_address.clone();
     let how = Restart {
         installation: identity.installation,
@@ -151,7 +154,7 @@ async fn begin(
 fn write(
     path: &Path,
     cache: u64,
-    identity: &Identity,
+    identity: &DiskIdentity,
     me: Peer,
     state: &State,
 ) -> Result<(), Error> {

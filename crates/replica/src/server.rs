@@ -38,17 +38,19 @@ use crate::heartbeat;
 use crate::identity::Member;
 use crate::local::Local;
 use crate::network::next_part;
-use crate::newcomers::{self, Newcomers};
+use crate::newcomers::{self, JoinLimiter};
 use crate::peers::MESSAGE_BYTES_MAX;
 use crate::propose;
 use crate::raft::{Peer, SnapshotMeta};
-use crate::refused::Reason;
-use crate::security::{self, Asked, Security, Verifier};
+use crate::refused::JoinRefusal;
+use crate::security::{self, Asked, ProofVerifier, Security};
 use crate::snapshot::{Assembly, SnapshotData};
-use crate::stored::{Members, Unreadable, entry, from_wire, to_wire, vote_from_wire, vote_to_wire};
+use crate::stored::{
+    Members, UnreadableBytes, entry, from_wire, to_wire, vote_from_wire, vote_to_wire,
+};
 
 /// How long unfinished calls may take when the replica stops.
-const PATIENCE: Duration = Duration::from_millis(500);
+const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
 /// Maximum length of the headers of a call, in bytes. They are read before the sender is authenticated.
 const HEADER_BYTES_MAX: u32 = 4 * 1024;
@@ -57,7 +59,7 @@ const HEADER_BYTES_MAX: u32 = 4 * 1024;
 const STREAMS_MAX: u32 = 128;
 
 /// State of the services for other replicas.
-pub(crate) struct Door {
+pub(crate) struct ServerState {
     pub(crate) installation: InstallationId,
     pub(crate) peer_address: String,
     /// Whether this replica may start a cluster.
@@ -77,7 +79,7 @@ pub(crate) struct Door {
     installing: Semaphore,
 }
 
-impl Door {
+impl ServerState {
     pub(crate) fn new(
         installation: InstallationId,
         peer_address: String,
@@ -110,7 +112,7 @@ impl Door {
         &self,
         extensions: &Extensions,
         envelope: Option<&wire::Envelope>,
-        sent: Sent,
+        sent: MessageKind,
     ) -> Result<&Arc<Local>, Status> {
         let local = self.running()?;
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("no envelope"))?;
@@ -138,18 +140,18 @@ impl Door {
             security::check_certificate(extensions, name.as_ref())?;
         }
         let candidate = match sent {
-            Sent::Ballot(ballot) => ballot.map(|ballot| ballot.candidate),
-            Sent::Beat | Sent::Call => None,
+            MessageKind::Ballot(ballot) => ballot.map(|ballot| ballot.candidate),
+            MessageKind::Beat | MessageKind::Call => None,
         };
         if candidate.is_some_and(|candidate| candidate != from.0) {
-            let problem = format!("replica {from} speaks for another one");
+            let problem = format!("replica {from} sent the id of another replica");
             return Err(Status::permission_denied(problem));
         }
-        if !matches!(sent, Sent::Beat) && local.was_removed(from) {
+        if !matches!(sent, MessageKind::Beat) && local.was_removed(from) {
             let problem = format!("replica {from} was removed from this cluster");
             return Err(Status::failed_precondition(problem));
         }
-        if matches!(sent, Sent::Call) && !local.views.state().replicas.contains_key(&from) {
+        if matches!(sent, MessageKind::Call) && !local.views.state().replicas.contains_key(&from) {
             let problem = format!("replica {from} is not a member of this cluster");
             return Err(Status::failed_precondition(problem));
         }
@@ -172,7 +174,7 @@ impl Door {
 }
 
 /// The kind of a message, which decides whether it is accepted.
-enum Sent<'a> {
+enum MessageKind<'a> {
     /// A message from a candidate or leader, which has to be its sender.
     Ballot(Option<&'a wire::Ballot>),
     Beat,
@@ -181,7 +183,7 @@ enum Sent<'a> {
 
 /// Implements the services.
 #[derive(Clone)]
-pub(crate) struct Service(pub(crate) Arc<Door>);
+pub(crate) struct Service(pub(crate) Arc<ServerState>);
 
 #[tonic::async_trait]
 impl Replica for Service {
@@ -191,11 +193,15 @@ impl Replica for Service {
     ) -> Result<Response<wire::AppendResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self
-            .0
-            .meant(&extensions, envelope, Sent::Ballot(request.vote.as_ref()))?;
+        let local = self.0.meant(
+            &extensions,
+            envelope,
+            MessageKind::Ballot(request.vote.as_ref()),
+        )?;
         let entries = request.entries.into_iter().map(|e| {
-            let id = e.id.map(from_wire).ok_or(Unreadable::Damaged("an entry"))?;
+            let id =
+                e.id.map(from_wire)
+                    .ok_or(UnreadableBytes::Damaged("an entry"))?;
             entry(id, e.payload)
         });
         let append = AppendEntriesRequest {
@@ -224,9 +230,11 @@ impl Replica for Service {
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self
-            .0
-            .meant(&extensions, envelope, Sent::Ballot(request.vote.as_ref()))?;
+        let local = self.0.meant(
+            &extensions,
+            envelope,
+            MessageKind::Ballot(request.vote.as_ref()),
+        )?;
         let vote = VoteRequest::new(
             vote_from_wire(present(request.vote, "vote")?),
             request.last.map(from_wire),
@@ -250,7 +258,7 @@ impl Replica for Service {
                 "a snapshot begins with its header",
             ));
         };
-        let sent = Sent::Ballot(header.vote.as_ref());
+        let sent = MessageKind::Ballot(header.vote.as_ref());
         let local = self.0.meant(&extensions, header.envelope.as_ref(), sent)?;
         let _alone = self
             .0
@@ -259,7 +267,7 @@ impl Replica for Service {
             .map_err(|_| Status::resource_exhausted("another snapshot is being installed"))?;
         let vote = vote_from_wire(present(header.vote, "vote")?);
         let members: Members = decode(&header.membership)
-            .map_err(|_| unreadable(Unreadable::Damaged("a membership")))?;
+            .map_err(|_| unreadable(UnreadableBytes::Damaged("a membership")))?;
         let meta = SnapshotMeta {
             last_log_id: header.last.map(from_wire),
             last_membership: StoredMembership::<u64, Peer>::from(members),
@@ -285,9 +293,9 @@ impl Replica for Service {
     ) -> Result<Response<wire::ProposeResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, Sent::Call)?;
-        let proposal: Proposal =
-            decode(&request.proposal).map_err(|_| unreadable(Unreadable::Damaged("a proposal")))?;
+        let local = self.0.meant(&extensions, envelope, MessageKind::Call)?;
+        let proposal: Proposal = decode(&request.proposal)
+            .map_err(|_| unreadable(UnreadableBytes::Damaged("a proposal")))?;
         let sender = ReplicaId(request.envelope.map_or(0, |e| e.from));
         let proposal = forwarding::admit(&local.views.state(), sender, proposal)
             .map_err(|e| Status::permission_denied(e.to_string()))?;
@@ -307,7 +315,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::BeatResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, Sent::Beat)?;
+        let local = self.0.meant(&extensions, envelope, MessageKind::Beat)?;
         let from = request.envelope.as_ref().map_or(0, |e| e.from);
         let result = Some(heartbeat::answer(local, ReplicaId(from), &request));
         Ok(Response::new(wire::BeatResponse { result }))
@@ -319,10 +327,10 @@ impl Replica for Service {
     ) -> Result<Response<wire::Empty>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, Sent::Call)?;
+        let local = self.0.meant(&extensions, envelope, MessageKind::Call)?;
         let from = request.envelope.as_ref().map(|e| ReplicaId(e.from));
         if from != local.leader() {
-            return Err(Status::failed_precondition("the sender does not lead"));
+            return Err(Status::failed_precondition("the sender is not the leader"));
         }
         local.raft.trigger().elect().await.map_err(stopped)?;
         Ok(Response::new(wire::Empty {}))
@@ -334,7 +342,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, Sent::Call)?;
+        let local = self.0.meant(&extensions, envelope, MessageKind::Call)?;
         let result = match local.leads() {
             false => ReadAt::NotLeader(wire::Empty {}),
             true => {
@@ -376,8 +384,8 @@ impl Admission for Service {
         let answer = self.0.let_in(local, &extensions, request).await;
         let reason = match &answer {
             Ok(answer) if answer.keks_lacking.is_empty() => None,
-            Ok(_) => Some(Reason::AnotherKek),
-            Err(status) => Reason::of(status),
+            Ok(_) => Some(JoinRefusal::AnotherKek),
+            Err(status) => JoinRefusal::of(status),
         };
         if let Some(reason) = reason {
             let me = local.me.replica;
@@ -387,7 +395,7 @@ impl Admission for Service {
     }
 }
 
-impl Door {
+impl ServerState {
     /// Admits a new replica, or returns the reason for the refusal.
     async fn let_in(
         &self,
@@ -491,7 +499,7 @@ fn without_kek(local: &Local, request: &wire::JoinRequest) -> Option<wire::JoinR
     tracing::warn!(
         peer = request.peer_address,
         lacks = keks_lacking.join(" and "),
-        "a replica with another key-encryption key was given no place"
+        "join refused: the replica has another key-encryption key"
     );
     Some(wire::JoinResponse {
         keks_lacking,
@@ -528,24 +536,24 @@ fn welcome(local: &Local, replica: ReplicaId) -> wire::JoinResponse {
 /// Runs the server until `stop`; then unfinished calls have a moment to end.
 pub(crate) fn serve(
     incoming: TcpIncoming,
-    door: Arc<Door>,
+    state: Arc<ServerState>,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let members = ReplicaServer::new(Service(door.clone()))
+    let members = ReplicaServer::new(Service(state.clone()))
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
-    let members = InterceptedService::new(members, Verifier(Arc::clone(&door.keyring)));
-    let admission = AdmissionServer::new(Service(door.clone()));
-    let newcomers = Newcomers::new(admission.max_decoding_message_size(newcomers::BYTES_MAX));
+    let members = InterceptedService::new(members, ProofVerifier(Arc::clone(&state.keyring)));
+    let admission = AdmissionServer::new(Service(state.clone()));
+    let newcomers = JoinLimiter::new(admission.max_decoding_message_size(newcomers::BYTES_MAX));
     let mut server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         // When this replica was busy for a moment, others cancel many calls at the same time.
         .http2_max_pending_accept_reset_streams(Some(STREAMS_MAX as usize))
         .http2_max_header_list_size(HEADER_BYTES_MAX);
-    if let Some(age) = door.security.connection_age() {
+    if let Some(age) = state.security.connection_age() {
         server = server.max_connection_age(age);
     }
-    let tls = door.security.server();
+    let tls = state.security.server();
     let incoming = ConnectionLimiter::new(incoming, ConnectionLimits::default());
     let router = server.add_service(members).add_service(newcomers);
     async move {
@@ -567,7 +575,7 @@ pub(crate) fn serve(
         };
         let late = async {
             stop.cancelled().await;
-            tokio::time::sleep(PATIENCE).await;
+            tokio::time::sleep(SHUTDOWN_GRACE).await;
         };
         tokio::select! {
             served = serving => if let Err(error) = served {
@@ -601,7 +609,7 @@ fn present<T>(field: Option<T>, name: &str) -> Result<T, Status> {
     field.ok_or_else(|| Status::invalid_argument(format!("no {name}")))
 }
 
-fn unreadable(e: Unreadable) -> Status {
+fn unreadable(e: UnreadableBytes) -> Status {
     Status::invalid_argument(e.to_string())
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::state::State;
-use evermint_protocol::voters::{Members, tolerated_failures};
+use evermint_protocol::voters::{RegisteredReplicas, tolerated_failures};
 use openraft::ServerState;
 
 use crate::error::Error;
@@ -22,7 +22,7 @@ pub struct Status {
     /// Changes with each start of the process.
     pub session: SessionId,
     /// Its Raft role.
-    pub role: Role,
+    pub role: RaftRole,
     /// Its Raft term.
     pub term: u64,
     /// The leader that it follows.
@@ -36,7 +36,7 @@ pub struct Status {
     /// The standbys: replicas that follow the log without a vote.
     pub learners: Vec<ReplicaId>,
     /// The health of each registered replica, according to the leader.
-    pub health: Members,
+    pub health: RegisteredReplicas,
     /// How many voters may fail before writes stop; `None` without a majority.
     pub tolerated_failures: Option<usize>,
     /// Shards owned by each replica.
@@ -56,7 +56,7 @@ pub struct Status {
 /// The Raft role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
-pub enum Role {
+pub enum RaftRole {
     Leader,
     Follower,
     Candidate,
@@ -65,7 +65,7 @@ pub enum Role {
     Stopped,
 }
 
-impl std::fmt::Display for Role {
+impl std::fmt::Display for RaftRole {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Leader => "leader",
@@ -110,11 +110,11 @@ pub(crate) async fn of(local: &Local, disk_bytes: u64) -> Status {
         replica: local.me.replica,
         session: local.session,
         role: match (&metrics.running_state, metrics.state) {
-            (Err(_), _) | (_, ServerState::Shutdown) => Role::Stopped,
-            (_, ServerState::Leader) => Role::Leader,
-            (_, ServerState::Follower) => Role::Follower,
-            (_, ServerState::Candidate) => Role::Candidate,
-            (_, ServerState::Learner) => Role::Learner,
+            (Err(_), _) | (_, ServerState::Shutdown) => RaftRole::Stopped,
+            (_, ServerState::Leader) => RaftRole::Leader,
+            (_, ServerState::Follower) => RaftRole::Follower,
+            (_, ServerState::Candidate) => RaftRole::Candidate,
+            (_, ServerState::Learner) => RaftRole::Learner,
         },
         term: metrics.current_term,
         leader: metrics.current_leader.map(ReplicaId),

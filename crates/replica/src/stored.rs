@@ -152,7 +152,7 @@ impl From<Members> for StoredMembership<u64, Peer> {
 
 /// Bytes that cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unreadable {
+pub(crate) enum UnreadableBytes {
     /// A newer version wrote them.
     #[error(transparent)]
     Newer(#[from] Newer),
@@ -161,7 +161,7 @@ pub(crate) enum Unreadable {
     Damaged(&'static str),
 }
 
-impl Unreadable {
+impl UnreadableBytes {
     /// Converts to an error of one record: damage, unless a newer version wrote it.
     pub(crate) fn of(self, record: impl Into<String>) -> StoreError {
         match self {
@@ -199,8 +199,8 @@ impl EncodedBatch {
         Self(bytes.into())
     }
 
-    pub(crate) fn decode(&self) -> Result<Batch, Unreadable> {
-        let damaged = Unreadable::Damaged("a batch");
+    pub(crate) fn decode(&self) -> Result<Batch, UnreadableBytes> {
+        let damaged = UnreadableBytes::Damaged("a batch");
         let (head, batch) = self.0.split_at_checked(BATCH_HEAD).ok_or(damaged)?;
         let level = head[1..].try_into().map_or(0, u32::from_be_bytes);
         version::check(level)?;
@@ -227,14 +227,14 @@ pub(crate) fn payload_bytes(entry: &Entry) -> Bytes {
 }
 
 /// The entry at `id` with a payload in its stored form.
-pub(crate) fn entry(id: LogId<u64>, payload: Bytes) -> Result<Entry, Unreadable> {
+pub(crate) fn entry(id: LogId<u64>, payload: Bytes) -> Result<Entry, UnreadableBytes> {
     let payload = match payload.split_first() {
         Some((&BLANK, [])) => EntryPayload::Blank,
         Some((&BATCH, _)) => EntryPayload::Normal(EncodedBatch(payload)),
         Some((&MEMBERS, members)) => decode::<Members>(members)
             .map(|members| EntryPayload::Membership(members.membership()))
-            .map_err(|_| Unreadable::Damaged("a membership"))?,
-        _ => return Err(Unreadable::Damaged("a payload")),
+            .map_err(|_| UnreadableBytes::Damaged("a membership"))?,
+        _ => return Err(UnreadableBytes::Damaged("a payload")),
     };
     Ok(Entry {
         log_id: id,
@@ -275,7 +275,7 @@ mod tests {
         }
         assert_eq!(EncodedBatch::new(&batch, 1).decode(), Ok(batch.clone()));
         let newer = EncodedBatch::new(&batch, FEATURE_LEVEL + 1);
-        assert!(matches!(newer.decode(), Err(Unreadable::Newer(_))));
+        assert!(matches!(newer.decode(), Err(UnreadableBytes::Newer(_))));
         assert!(entry(id, Bytes::new()).is_err());
         assert!(entry(id, Bytes::from_static(&[9, 9])).is_err());
     }

@@ -22,10 +22,10 @@ const COMMIT_WAIT: Duration = Duration::from_millis(20);
 
 /// The synced part of one log. Clones share it.
 #[derive(Clone, Debug)]
-pub(crate) struct Synced(Arc<watch::Sender<Disk>>);
+pub(crate) struct Synced(Arc<watch::Sender<SyncActivity>>);
 
 #[derive(Debug)]
-struct Disk {
+struct SyncActivity {
     /// The newest entry on the disk.
     last: Option<Mark>,
     /// Syncs that have not ended.
@@ -38,7 +38,7 @@ struct Disk {
 impl Synced {
     /// For a log that is on the disk up to `last`.
     pub(crate) fn new(last: Option<Mark>) -> Self {
-        Self(Arc::new(watch::Sender::new(Disk {
+        Self(Arc::new(watch::Sender::new(SyncActivity {
             last,
             running: 0,
             since: Instant::now(),
@@ -74,10 +74,10 @@ impl Synced {
         self.0.send_modify(|disk| disk.last = last);
     }
 
-    /// Whether the disk has answered no sync for `patience`. Then another replica has to lead.
-    pub(crate) fn hangs(&self, patience: Duration) -> bool {
+    /// Whether the disk has answered no sync for `timeout`. Then another replica has to lead.
+    pub(crate) fn hangs(&self, timeout: Duration) -> bool {
         let disk = self.0.borrow();
-        disk.has_failed || disk.running > 0 && disk.since.elapsed() > patience
+        disk.has_failed || disk.running > 0 && disk.since.elapsed() > timeout
     }
 
     /// Returns once the entry at `index` is on the disk.
@@ -86,8 +86,8 @@ impl Synced {
     /// [`StoreError::Io`] if a sync has failed.
     pub(crate) async fn reach(&self, index: u64) -> Result<(), StoreError> {
         let mut disk = self.0.subscribe();
-        let has = |disk: &Disk| disk.has_failed || disk.has(index);
-        // The sender lives as long as this.
+        let has = |disk: &SyncActivity| disk.has_failed || disk.has(index);
+        // `self` owns the sender.
         let has_failed = disk.wait_for(has).await.is_ok_and(|disk| disk.has_failed);
         match has_failed {
             true => Err(StoreError::io("write the log")(io::Error::other(
@@ -116,7 +116,7 @@ impl Synced {
     }
 }
 
-impl Disk {
+impl SyncActivity {
     fn has(&self, index: u64) -> bool {
         self.last.is_some_and(|last| last.index >= index)
     }
@@ -155,18 +155,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_disk_hangs_only_while_it_owes_an_answer() {
-        let (synced, patience) = (Synced::new(None), Duration::from_secs(1));
-        tokio::time::advance(2 * patience).await;
-        assert!(!synced.hangs(patience));
+        let (synced, timeout) = (Synced::new(None), Duration::from_secs(1));
+        tokio::time::advance(2 * timeout).await;
+        assert!(!synced.hangs(timeout));
         synced.begin();
         synced.begin();
-        assert!(!synced.hangs(patience));
-        tokio::time::advance(2 * patience).await;
-        assert!(synced.hangs(patience));
+        assert!(!synced.hangs(timeout));
+        tokio::time::advance(2 * timeout).await;
+        assert!(synced.hangs(timeout));
         synced.end(Some(mark(1)), &Ok(()));
-        assert!(!synced.hangs(patience));
+        assert!(!synced.hangs(timeout));
         synced.end(Some(mark(1)), &Err(io::Error::other("broken")));
-        assert!(synced.hangs(patience));
+        assert!(synced.hangs(timeout));
         synced.reach(1).await.unwrap_err();
     }
 }

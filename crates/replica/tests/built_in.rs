@@ -14,7 +14,7 @@ use evermint_core::port::{Proposer, StateView};
 use evermint_core::secret::{DataKeyId, Secret};
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
-use evermint_replica::{BootstrapConfig, BuiltInTls, Config, Node, Tls, TlsFiles};
+use evermint_replica::{BootstrapConfig, BuiltInTls, Config, Node, PeerTlsFiles, Tls};
 use evermint_seal::{Context, Kek, Keyring, generate_data_key};
 use evermint_tls::{Connector, client_config, provider};
 use rcgen::{CertificateParams, Issuer, KeyPair};
@@ -222,7 +222,7 @@ async fn a_cluster_leaves_its_own_authority_for_certificates_from_files() {
             path
         };
         Config {
-            tls: Some(Tls::Files(TlsFiles {
+            tls: Some(Tls::Files(PeerTlsFiles {
                 certificate: put("crt", &signed.pem()),
                 key: put("key", &key.serialize_pem()),
                 ca: put("ca", &pem),
@@ -252,7 +252,7 @@ async fn a_replica_that_was_removed_or_wiped_needs_another_token() {
     all_members([&first, &second]).await;
     // It still has its certificate, but its messages are refused.
     let written = tokio::time::timeout(BOUND, third.propose(create(1))).await;
-    assert!(written.unwrap().is_err(), "a removed replica was heard");
+    assert!(written.unwrap().is_err(), "a removed replica was accepted");
     assert!(!has(&first, 1));
     third.shutdown().await;
     drop(third);
@@ -409,7 +409,10 @@ async fn a_replica_speaks_for_itself_alone() {
     let mut client = as_replica(&channel, 2);
     client.vote(vote(2)).await.unwrap();
     let status = client.vote(vote(1)).await.unwrap_err();
-    assert!(status.message().contains("speaks for another"), "{status}");
+    assert!(
+        status.message().contains("the id of another replica"),
+        "{status}"
+    );
     // Certificates of the same authority that contain no replica, or all but one.
     for names in [
         vec!["localhost".to_owned()],

@@ -18,7 +18,7 @@ use evermint_core::record::Key;
 use evermint_core::time::Clocks;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
-use evermint_replica::{Config, Error, Node, ReplicaStatus, SystemClock, Timing};
+use evermint_replica::{Config, Error, Node, RaftTiming, ReplicaStatus, SystemClock};
 use futures::StreamExt;
 use support::*;
 use tonic::Code;
@@ -166,7 +166,7 @@ async fn send(node: &Node, proposal: &Proposal) -> Result<Option<Answer>, tonic:
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_for_the_leader_alone_to_propose_is_not_forwarded() {
+async fn a_leader_only_command_is_not_forwarded() {
     let cluster = cluster(3).await;
     let place = leader(&cluster).await;
     let follower = &cluster[(place + 1) % 3].1;
@@ -246,12 +246,12 @@ async fn shards_are_shared_and_move_when_a_replica_is_lost_or_drained() {
     let nodes: Vec<_> = cluster.iter().map(|(_, node)| node).collect();
     let owners = |node: &Node| {
         let state = node.state();
-        let lives: std::collections::BTreeSet<_> = state
+        let sessions: std::collections::BTreeSet<_> = state
             .shards
             .values()
             .map(|a| (a.replica, a.session))
             .collect();
-        (state.shards.len(), lives)
+        (state.shards.len(), sessions)
     };
     let all: std::collections::BTreeSet<_> = nodes.iter().map(|n| n.identity()).collect();
     until("all own shards", || async {
@@ -350,7 +350,7 @@ async fn deleted_secrets_stay_in_the_log_until_a_replica_that_is_away_has_caught
 #[tokio::test(flavor = "multi_thread")]
 async fn deleted_secrets_leave_the_log_although_a_replica_stays_away() {
     let home = Home::new();
-    let timing = Timing {
+    let timing = RaftTiming {
         absence: Duration::from_secs(1),
         ..timing()
     };
@@ -404,7 +404,7 @@ async fn a_log_of_few_long_entries_is_purged() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_deleted_leaves_every_log_and_any_replica_can_tell() {
+async fn a_deleted_secret_leaves_every_log_and_any_replica_can_tell() {
     let cluster = cluster(3).await;
     write(&cluster[0].1, 1).await;
     let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
@@ -470,7 +470,7 @@ async fn a_leader_that_was_started_again_leads_in_a_new_term() {
 const HOUR: Duration = Duration::from_secs(3_600);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_former_life() {
+async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earlier_session() {
     // Found by `chaos kills`: the replica led again at once, and served values that had expired while it was
     // down.
     let (home, node) = cluster(1).await.remove(0);

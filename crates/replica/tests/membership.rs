@@ -9,7 +9,7 @@ use evermint_core::command::{Command, Refusal, RemoveReplica};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::{Proposer, StateView};
 use evermint_proto::replica::v1::{JoinRequest, JoinResponse};
-use evermint_replica::{Config, Error, Health, Node};
+use evermint_replica::{Config, Error, Node, VoterHealth};
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, stream};
 use support::*;
@@ -53,7 +53,7 @@ async fn an_empty_replica_that_is_behind_the_log_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn of_three_newcomers_that_may_all_found_one_does() {
+async fn of_three_new_replicas_that_may_all_bootstrap_one_does() {
     let homes: Vec<_> = (0..3).map(|_| Home::new()).collect();
     let peers: Vec<_> = homes.iter().map(|h| h.address.to_string()).collect();
     let starts = homes.iter().map(|home| {
@@ -155,7 +155,7 @@ async fn a_healthy_replica_is_not_removed_while_its_vote_is_needed() {
     for node in nodes {
         until("its silence is noticed", || async {
             let health = node.status().await.health;
-            matches!(health[&dead_id], Health::Silent | Health::Lost).then_some(())
+            matches!(health[&dead_id], VoterHealth::Silent | VoterHealth::Lost).then_some(())
         })
         .await;
     }

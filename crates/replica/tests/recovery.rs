@@ -5,7 +5,7 @@ mod support;
 
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
-use evermint_replica::{Config, Error, Node, Role, recover, restore};
+use evermint_replica::{Config, Error, Node, RaftRole, recover, restore};
 use support::*;
 
 /// Starts a restored replica, and lets a second one join it.
@@ -53,7 +53,7 @@ async fn refuses(node: &Node, old: &[Home]) {
     write(node, 1_002).await;
     assert!(!has(node, 2_000) && !has(&first, 1_001));
     let after = node.status().await;
-    assert_eq!((after.role, after.term), (Role::Leader, before.term));
+    assert_eq!((after.role, after.term), (RaftRole::Leader, before.term));
     assert_eq!(
         (after.voters, after.learners),
         (before.voters, before.learners)

@@ -16,7 +16,7 @@ use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
 use evermint_proto::replica::v1::{self as wire, HelloRequest};
-use evermint_replica::{Config, Node, Tls, TlsFiles};
+use evermint_replica::{Config, Node, PeerTlsFiles, Tls};
 use evermint_seal::{Kek, Keyring};
 use evermint_tls::Connector;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
@@ -74,7 +74,7 @@ impl ServerCertVerifier for Anyone {
 
 fn tls(name: &str) -> Tls {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tls");
-    Tls::Files(TlsFiles {
+    Tls::Files(PeerTlsFiles {
         certificate: dir.join(format!("{name}.pem")),
         key: dir.join(format!("{name}.key")),
         ca: dir.join("ca.pem"),
@@ -101,9 +101,9 @@ async fn replicas_with_certificates_of_one_authority_form_a_cluster_and_others_a
     all_members([&first, &second]).await;
     write(&second, 1).await;
 
-    for name in [Some("stranger"), None] {
-        let stranger = Home::new();
-        let joining = Node::start(joins(name, &stranger));
+    for name in [Some("foreign"), None] {
+        let foreign = Home::new();
+        let joining = Node::start(joins(name, &foreign));
         let waited = tokio::time::timeout(Duration::from_secs(2), joining).await;
         assert!(waited.is_err(), "{name:?} got in");
     }
@@ -147,7 +147,7 @@ impl Site {
             std::fs::rename(dir.join("beside"), &path).unwrap();
             path
         };
-        Tls::Files(TlsFiles {
+        Tls::Files(PeerTlsFiles {
             // Written first, so that servers with this certificate also send the authorities.
             ca: put("ca.crt", authorities),
             certificate: put("tls.crt", &certificate.pem()),

@@ -140,7 +140,7 @@ mod tests {
     const LONG: Duration = Duration::from_secs(60);
 
     #[test]
-    fn what_a_command_prints_is_taken() {
+    fn the_output_of_a_command_is_read() {
         assert_eq!(**shell("printf abc", LONG).unwrap(), *b"abc");
     }
 

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_key_is_refused_with_a_hint_and_without_its_text() {
+    fn an_invalid_key_is_refused_with_a_hint_and_without_its_text() {
         for (content, problem) in [
             (&b""[..], "empty"),
             (b" \n", "empty"),

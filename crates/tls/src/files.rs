@@ -31,7 +31,7 @@ pub struct Files {
 
 /// The parsed content of the files.
 #[derive(Clone)]
-pub struct Material {
+pub struct ParsedFiles {
     /// The certificate and its matching key.
     pub identity: Arc<CertifiedKey>,
     /// The CA certificates.
@@ -44,7 +44,7 @@ impl Files {
     ///
     /// # Errors
     /// [`Error`] contains the path of the file.
-    pub fn read(&self) -> Result<Material, Error> {
+    pub fn read(&self) -> Result<ParsedFiles, Error> {
         let (certificate, key) = (read(&self.certificate)?, read(&self.key)?);
         let ca = self.ca.as_deref().map(read).transpose()?;
         let mut content = Context::new(&SHA256);
@@ -64,7 +64,7 @@ impl Files {
             (Some(path), Some(pem)) => Some(Arc::new(roots(path, pem)?)),
             _ => None,
         };
-        Ok(Material {
+        Ok(ParsedFiles {
             identity: Arc::new(CertifiedKey::from_der(chain, key, &provider())?),
             roots,
             content: content
@@ -78,7 +78,7 @@ impl Files {
 
 /// Checks `files` periodically and calls `take` when their content differs from `current`. Runs until
 /// the future is dropped.
-pub async fn follow(files: Files, mut current: Material, mut take: impl FnMut(&Material)) {
+pub async fn follow(files: Files, mut current: ParsedFiles, mut take: impl FnMut(&ParsedFiles)) {
     let mut problem = None;
     loop {
         tokio::time::sleep(RELOAD_EVERY).await;

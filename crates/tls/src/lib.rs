@@ -18,7 +18,7 @@ pub use balancer::IsBalancer;
 pub use config::{ClientAuth, client_config, provider, server_config, trusting};
 pub use connect::Connector;
 pub use error::Error;
-pub use files::{Files, Material, RELOAD_EVERY, follow};
+pub use files::{Files, ParsedFiles, RELOAD_EVERY, follow};
 pub use limiter::{ConnectionLimiter, ConnectionLimits, LimitedStream, network};
 pub use newest::NewestCalls;
 

@@ -61,13 +61,13 @@ impl Default for ConnectionLimits {
 pub struct ConnectionLimiter {
     incoming: TcpIncoming,
     balancers: Option<Balancers>,
-    connections: Arc<Connections>,
+    connections: Arc<OpenConnections>,
 }
 
 impl ConnectionLimiter {
     /// Limits the connections of `incoming`.
     pub fn new(incoming: TcpIncoming, limits: ConnectionLimits) -> Self {
-        let connections = Connections {
+        let connections = OpenConnections {
             limits,
             table: Mutex::default(),
         };
@@ -147,36 +147,36 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-struct Connections {
+struct OpenConnections {
     limits: ConnectionLimits,
-    table: Mutex<Table>,
+    table: Mutex<ConnectionTable>,
 }
 
 /// Every open connection. Dropping its sender closes a connection.
 #[derive(Default)]
-struct Table {
+struct ConnectionTable {
     next: u64,
     all: usize,
     pending: usize,
-    addresses: HashMap<IpAddr, Address>,
+    addresses: HashMap<IpAddr, AddressConnections>,
 }
 
 /// The connections of one address by their number: the smallest is the oldest.
 #[derive(Default)]
-struct Address {
+struct AddressConnections {
     pending: BTreeMap<u64, oneshot::Sender<()>>,
     established: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
-impl Address {
+impl AddressConnections {
     fn len(&self) -> usize {
         self.pending.len() + self.established.len()
     }
 }
 
-impl Connections {
+impl OpenConnections {
     /// Makes room for one more connection of `address`, or refuses it.
-    fn admit(self: &Arc<Self>, address: IpAddr) -> Option<(Slot, oneshot::Receiver<()>)> {
+    fn admit(self: &Arc<Self>, address: IpAddr) -> Option<(ConnectionSlot, oneshot::Receiver<()>)> {
         let limits = &self.limits;
         let mut table = self.table();
         let (own, own_pending) = table
@@ -194,7 +194,7 @@ impl Connections {
         }
         if table.all >= limits.connections {
             // The address with the most connections gives way to those that have fewer.
-            let (busiest, count) = table.busiest(Address::len)?;
+            let (busiest, count) = table.busiest(AddressConnections::len)?;
             if count <= own + 1 {
                 return None;
             }
@@ -207,7 +207,7 @@ impl Connections {
         table.pending += 1;
         let entry = table.addresses.entry(address).or_default();
         entry.pending.insert(number, close);
-        let slot = Slot {
+        let slot = ConnectionSlot {
             connections: Arc::clone(self),
             address,
             number,
@@ -215,13 +215,13 @@ impl Connections {
         Some((slot, closed))
     }
 
-    fn table(&self) -> MutexGuard<'_, Table> {
+    fn table(&self) -> MutexGuard<'_, ConnectionTable> {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Table {
-    fn busiest(&self, count: impl Fn(&Address) -> usize) -> Option<(IpAddr, usize)> {
+impl ConnectionTable {
+    fn busiest(&self, count: impl Fn(&AddressConnections) -> usize) -> Option<(IpAddr, usize)> {
         let counts = self.addresses.iter().map(|(ip, a)| (*ip, count(a)));
         counts.max_by_key(|(_, count)| *count)
     }
@@ -254,13 +254,13 @@ impl Table {
 }
 
 /// The place of one connection in the table; free again when it is dropped.
-struct Slot {
-    connections: Arc<Connections>,
+struct ConnectionSlot {
+    connections: Arc<OpenConnections>,
     address: IpAddr,
     number: u64,
 }
 
-impl Slot {
+impl ConnectionSlot {
     fn establish(&self) {
         let mut guard = self.connections.table();
         let table = &mut *guard;
@@ -273,7 +273,7 @@ impl Slot {
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         self.connections.table().remove(self.address, self.number);
     }
@@ -284,16 +284,16 @@ pub struct LimitedStream {
     io: TcpStream,
     /// The client's address, which can be another one than that of the connection.
     client: SocketAddr,
-    slot: Slot,
+    slot: ConnectionSlot,
     /// Resolves when the connection has to give way; `None` once it has ended.
     closed: Option<oneshot::Receiver<()>>,
-    state: State,
+    state: LimiterState,
     /// When the connection has been pending or silent for too long.
     until: Instant,
     timer: Pin<Box<Sleep>>,
 }
 
-enum State {
+enum LimiterState {
     /// Client and server agree on keys.
     Handshake,
     /// Bytes of HTTP/2 that have arrived.
@@ -302,14 +302,19 @@ enum State {
 }
 
 impl LimitedStream {
-    fn new(io: TcpStream, client: SocketAddr, slot: Slot, closed: oneshot::Receiver<()>) -> Self {
+    fn new(
+        io: TcpStream,
+        client: SocketAddr,
+        slot: ConnectionSlot,
+        closed: oneshot::Receiver<()>,
+    ) -> Self {
         let until = Instant::now() + slot.connections.limits.greeting;
         Self {
             io,
             client,
             slot,
             closed: Some(closed),
-            state: State::Greeting(0),
+            state: LimiterState::Greeting(0),
             until,
             timer: Box::pin(sleep_until(until)),
         }
@@ -317,27 +322,27 @@ impl LimitedStream {
 
     /// The TLS handshake starts; its bytes do not count as HTTP/2.
     pub(crate) fn begin_handshake(&mut self) {
-        self.state = State::Handshake;
+        self.state = LimiterState::Handshake;
     }
 
     /// TLS is established; the greeting is still due.
     pub(crate) fn end_handshake(&mut self) {
-        self.state = State::Greeting(0);
+        self.state = LimiterState::Greeting(0);
     }
 
     fn received(&mut self, bytes: usize) {
         match &mut self.state {
-            State::Handshake => {}
-            State::Greeting(greeted) if *greeted + bytes < PREFACE => *greeted += bytes,
-            State::Greeting(_) => {
-                self.state = State::Established;
+            LimiterState::Handshake => {}
+            LimiterState::Greeting(greeted) if *greeted + bytes < PREFACE => *greeted += bytes,
+            LimiterState::Greeting(_) => {
+                self.state = LimiterState::Established;
                 self.slot.establish();
                 self.until = Instant::now() + self.slot.connections.limits.silence;
             }
-            State::Established if bytes > 0 => {
+            LimiterState::Established if bytes > 0 => {
                 self.until = Instant::now() + self.slot.connections.limits.silence;
             }
-            State::Established => {}
+            LimiterState::Established => {}
         }
     }
 

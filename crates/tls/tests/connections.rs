@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_tls::{
-    ClientAuth, ConnectionLimiter, ConnectionLimits, Files, Material, follow, incoming,
+    ClientAuth, ConnectionLimiter, ConnectionLimits, Files, ParsedFiles, follow, incoming,
     server_config, trusting,
 };
 use futures::StreamExt as _;
@@ -41,7 +41,7 @@ async fn serve(dir: &Path) -> u16 {
         key: dir.join("key"),
         ca: None,
     };
-    let config = |material: &Material| {
+    let config = |material: &ParsedFiles| {
         let config = server_config(Arc::clone(&material.identity), ClientAuth::None);
         Arc::new(config.unwrap())
     };
@@ -131,7 +131,7 @@ async fn files_that_change_are_used_once_they_go_together() {
 }
 
 #[tokio::test]
-async fn who_says_nothing_holds_up_nobody() {
+async fn a_silent_connection_does_not_delay_others() {
     let dir = tempfile::tempdir().unwrap();
     let (certificate, key) = pair();
     write(dir.path(), "crt", &certificate);

@@ -236,7 +236,7 @@ async fn signals_are_passed_on() {
 }
 
 #[tokio::test]
-async fn what_a_command_leaves_behind_is_reaped() {
+async fn orphans_of_a_command_are_reaped() {
     let (gateway, _api, state) = start().await;
     // The grandchild's parent ends first, so the agent has to reap the grandchild.
     let script = "(sleep 0.1 & echo $!) ; while :; do sleep 0.05; done";

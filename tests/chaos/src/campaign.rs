@@ -9,9 +9,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::check::Violation;
-use crate::dice::Dice;
 use crate::history::{Event, FaultId, Line, Nanos};
 use crate::nemesis::{Nemesis, Struck};
+use crate::rng::SeededRng;
 use crate::world::World;
 
 /// Faults that run at the same time, if there are enough replicas.
@@ -19,7 +19,7 @@ const LANES: usize = 2;
 /// Pause after a fault that could not be injected at the moment.
 const PAUSE: Duration = Duration::from_millis(300);
 /// A campaign that could not inject a fault for this long fails.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// How often each nemesis has to inject its fault, and how often it has started to.
 struct Score {
@@ -54,8 +54,8 @@ pub async fn strike(
     let mut lanes = JoinSet::new();
     for n in 0..LANES {
         let (world, nemeses, score) = (Arc::clone(world), Arc::clone(&nemeses), Arc::clone(&score));
-        let dice = Dice::new(world.settings.seed, &format!("lane-{n}"));
-        lanes.spawn(async move { lane(&world, &nemeses, &score, dice).await });
+        let rng = SeededRng::new(world.settings.seed, &format!("lane-{n}"));
+        lanes.spawn(async move { lane(&world, &nemeses, &score, rng).await });
     }
     while let Some(ended) = lanes.join_next().await {
         ended.map_err(|e| format!("a nemesis: {e}"))??;
@@ -67,7 +67,7 @@ async fn lane(
     world: &Arc<World>,
     nemeses: &[Box<dyn Nemesis>],
     score: &Mutex<Score>,
-    mut dice: Dice,
+    mut rng: SeededRng,
 ) -> Result<(), String> {
     loop {
         let next = lock(score).next();
@@ -75,7 +75,7 @@ async fn lane(
             return Ok(());
         };
         let nemesis = &nemeses[n];
-        match nemesis.strike(world, &mut dice).await {
+        match nemesis.strike(world, &mut rng).await {
             Ok(Struck::Yes) => {
                 let mut score = lock(score);
                 score.struck += 1;
@@ -89,7 +89,7 @@ async fn lane(
             }
             Ok(Struck::No) => {
                 let idle = lock(score).not_struck(n);
-                if idle > PATIENCE {
+                if idle > TIMEOUT {
                     return Err(format!("no occasion for {}", nemesis.name()));
                 }
                 sleep(PAUSE).await;

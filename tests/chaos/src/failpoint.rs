@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use evermint_failpoint::{Action, Bug, DIRECTORY, HIT, PLANTED, Point};
+use evermint_failpoint::{Bug, DIRECTORY, FailpointAction, HIT, PLANTED, Point};
 
 use crate::history::Place;
 use crate::world::World;
@@ -58,7 +58,7 @@ impl Armed {
         world: &World,
         place: Place,
         point: Point,
-        action: Action,
+        action: FailpointAction,
         subject: &str,
     ) -> io::Result<Self> {
         let file = directory(world, place).join(point.name());

@@ -17,8 +17,8 @@ use evermint_proto::v1::{
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::door::Way;
 use crate::history::{AuditedMint, Event, Issuer, Place, Provider};
+use crate::issuer_proxy::ProxyMode;
 use crate::load;
 use crate::operator::{Operator, SETTING};
 use crate::settings::times;
@@ -88,7 +88,10 @@ pub async fn look(world: &Arc<World>) -> Result<(), String> {
     // Block the issuers from now on, so that their state does not change.
     for issuer in [Issuer::Strict, Issuer::Real] {
         for place in 0..world.places.len() {
-            world.doors(issuer).at(place).set(Way::Closed);
+            world
+                .issuer_proxies(issuer)
+                .at(place)
+                .set(ProxyMode::Closed);
         }
     }
     note_credentials(world).await?;

@@ -101,7 +101,7 @@ pub enum Event {
         /// The reader of this sandbox; each keeps its own last generation.
         reader: String,
         /// How the sandbox reads.
-        way: Way,
+        way: ReadMode,
         /// Start of the request; the content was valid at some time since then. For messages on a stream, the
         /// time of the previous message.
         asked: Nanos,
@@ -123,7 +123,7 @@ pub enum Event {
         /// The name of the reader that failed.
         reader: String,
         /// How the sandbox reads.
-        way: Way,
+        way: ReadMode,
         /// Start of the request.
         asked: Nanos,
         /// The replicas that were asked, each with its error.
@@ -364,7 +364,7 @@ pub enum Issuer {
 /// How a sandbox reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Way {
+pub enum ReadMode {
     /// Repeated requests.
     Polling,
     /// A stream.

@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | [`run`] | one run from start to end: read this first |
 //! | [`world`] | shared data: places, network, issuers, and their current state |
-//! | [`place`], [`net`], [`door`] | replica processes, the network between them, and proxies to the issuers |
+//! | [`place`], [`net`], [`issuer_proxy`] | replica processes, the network between them, and proxies to the issuers |
 //! | [`operator`], [`load`] | operators' calls, each recorded with its outcome |
 //! | [`sandbox`] | readers that record the bundles they receive |
 //! | [`nemesis`] | faults, one file for each family |
@@ -17,18 +17,18 @@
 
 pub mod campaign;
 pub mod check;
-pub mod dice;
 pub mod disk;
-pub mod door;
 pub mod failpoint;
 pub mod finale;
 pub mod history;
+pub mod issuer_proxy;
 pub mod load;
 pub mod nemesis;
 pub mod net;
 pub mod operator;
 pub mod place;
 pub mod report;
+pub mod rng;
 pub mod run;
 pub mod sandbox;
 pub mod settings;

@@ -26,7 +26,7 @@ const REGISTER_CALLS: u64 = 60;
 /// Interval between changes of providers.
 const CHANGE_PACE: Duration = Duration::from_millis(700);
 /// Pause between two steps of a provider's lifecycle.
-const LIFE_PACE: std::ops::Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
+const LIFECYCLE_PACE: std::ops::Range<Duration> = Duration::from_secs(1)..Duration::from_secs(5);
 /// How often operators look for credentials that have lost their grant.
 const CARE_PACE: Duration = Duration::from_secs(5);
 /// The sandbox to which providers are attached, and from which they are detached.
@@ -73,7 +73,7 @@ async fn use_registers(mut operator: Operator, register: usize, stop: watch::Rec
                 return operator.world().fail(why);
             }
         }
-        let what = match operator.dice.percent(50) {
+        let what = match operator.rng.percent(50) {
             true => Call::WriteRegister {
                 register: name,
                 value: operator.world().recorder.number(),
@@ -91,9 +91,9 @@ async fn change(mut operator: Operator, stop: watch::Receiver<bool>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !*stop.borrow() {
         ticks.tick().await;
-        let at = operator.dice.number(0..world.credentials.len() as u64);
+        let at = operator.rng.number(0..world.credentials.len() as u64);
         let credential = &world.credentials[usize::try_from(at).expect("small")];
-        let what = match operator.dice.percent(25) {
+        let what = match operator.rng.percent(25) {
             true => Call::Rotate {
                 provider: credential.provider.clone(),
                 key: credential.key.clone(),
@@ -110,10 +110,10 @@ async fn change(mut operator: Operator, stop: watch::Receiver<bool>) {
 /// Creates, configures, reconfigures, attaches and deletes providers.
 async fn live(mut operator: Operator, stop: watch::Receiver<bool>) {
     for n in 0.. {
-        let name = format!("life-{n}");
+        let name = format!("cycle-{n}");
         let credential = Credential {
             provider: name.clone(),
-            key: format!("LIFE_{n}"),
+            key: format!("CYCLE_{n}"),
             client: name.clone(),
             issuer: Issuer::Strict,
             replay_safe: false,
@@ -146,7 +146,7 @@ async fn live(mut operator: Operator, stop: watch::Receiver<bool>) {
             Step::Call(Call::DeleteProvider { provider: name }),
         ];
         for step in steps {
-            let pause = operator.dice.time(&LIFE_PACE);
+            let pause = operator.rng.time(&LIFECYCLE_PACE);
             sleep(pause).await;
             if *stop.borrow() {
                 return;
@@ -202,7 +202,7 @@ pub async fn configure(operator: &mut Operator, credential: &Credential) -> bool
         grant: &grant,
         issuer: credential.issuer,
         replay_safe: credential.replay_safe,
-        refresh_before: operator.dice.time(&times::REFRESH_BEFORE),
+        refresh_before: operator.rng.time(&times::REFRESH_BEFORE),
     };
     let what = Call::ConfigureRefresh {
         provider: credential.provider.clone(),

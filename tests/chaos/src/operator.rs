@@ -18,12 +18,12 @@ use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
-use crate::dice::Dice;
 use crate::history::{Answer, Call, Event, Issuer, Place};
+use crate::rng::SeededRng;
 use crate::world::{Credential, World};
 
 /// How long an operator waits for an answer.
-const PATIENCE: Duration = Duration::from_secs(8);
+const TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause before a call that has to succeed is repeated.
 const AGAIN: Duration = Duration::from_millis(200);
 /// Timeout of status requests by the harness.
@@ -56,7 +56,7 @@ pub struct Operator {
     who: String,
     world: Arc<World>,
     /// Random choices of this operator.
-    pub dice: Dice,
+    pub rng: SeededRng,
 }
 
 /// How a credential is minted.
@@ -80,7 +80,7 @@ impl Operator {
     pub fn new(world: &Arc<World>, who: impl Into<String>) -> Self {
         let who = who.into();
         Self {
-            dice: Dice::new(world.settings.seed, &who),
+            rng: SeededRng::new(world.settings.seed, &who),
             world: Arc::clone(world),
             who,
         }
@@ -117,7 +117,7 @@ impl Operator {
     /// Makes a call once, at a running replica. `minting` is for the configuration of a refresh.
     pub async fn call(&mut self, what: Call, minting: Option<&Minting<'_>>) -> Ended {
         let up = self.world.up();
-        let Some(place) = self.dice.pick(&up) else {
+        let Some(place) = self.rng.pick(&up) else {
             sleep(AGAIN).await;
             return Ended::Fail(Code::Unavailable);
         };
@@ -128,7 +128,7 @@ impl Operator {
             who: self.who.clone(),
             what: what.clone(),
         });
-        let sent = timeout(PATIENCE, send(&self.world, place, &what, minting)).await;
+        let sent = timeout(TIMEOUT, send(&self.world, place, &what, minting)).await;
         match sent {
             Ok(Ok(answer)) => {
                 note(Event::Ok {
@@ -153,7 +153,7 @@ impl Operator {
                 Ended::Info
             }
             Err(_) => {
-                let why = format!("no answer within {PATIENCE:?}");
+                let why = format!("no answer within {TIMEOUT:?}");
                 note(Event::Info { call, why });
                 Ended::Info
             }
@@ -300,7 +300,7 @@ fn configure(world: &World, minting: &Minting<'_>) -> ConfigureRefreshRequest {
         provider: minting.provider.to_owned(),
         credential_key: minting.key.to_owned(),
         strategy: "oauth2-refresh-token".to_owned(),
-        token_url: world.doors(minting.issuer).token_url(),
+        token_url: world.issuer_proxies(minting.issuer).token_url(),
         material: material.into(),
         secret_material: secret_material.into(),
         replay: Some(ReplayPolicy {

@@ -9,10 +9,10 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::dice::Dice;
 use crate::history::{Event, Phase};
 use crate::nemesis::{Struck, Track, tracks};
 use crate::net::Network;
+use crate::rng::SeededRng;
 use crate::sandbox::Reader;
 use crate::settings::Settings;
 use crate::watcher;
@@ -207,18 +207,18 @@ fn chosen(mut track: Track, only: &[String]) -> Track {
 }
 
 async fn strike(world: Arc<World>, track: Track, until: Instant) {
-    let mut dice = Dice::new(world.settings.seed, track.name);
+    let mut rng = SeededRng::new(world.settings.seed, track.name);
     let weighed: Vec<usize> = (0..track.nemeses.len())
         .flat_map(|n| std::iter::repeat_n(n, track.nemeses[n].weight() as usize))
         .collect();
     loop {
-        sleep(dice.time(&track.pause)).await;
+        sleep(rng.time(&track.pause)).await;
         if Instant::now() >= until {
             return;
         }
-        let Some(n) = dice.pick(&weighed) else { return };
+        let Some(n) = rng.pick(&weighed) else { return };
         let nemesis = &track.nemeses[n];
-        match nemesis.strike(&world, &mut dice).await {
+        match nemesis.strike(&world, &mut rng).await {
             Ok(Struck::Yes | Struck::No) => {}
             Err(missed) => world.fail(format!(
                 "{}: {}: {missed}",

@@ -14,9 +14,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
 
-use crate::dice::Dice;
-use crate::history::{Event, Nanos, Place, Served, Way};
+use crate::history::{Event, Nanos, Place, ReadMode, Served};
 use crate::operator::said;
+use crate::rng::SeededRng;
 use crate::world::World;
 
 /// Pause between two reads of a polling sandbox, and between two samples of the library.
@@ -58,8 +58,8 @@ pub struct Reader {
     world: Arc<World>,
     sandbox: String,
     name: String,
-    way: Way,
-    dice: Dice,
+    way: ReadMode,
+    rng: SeededRng,
     /// Newest generation that the reader received; at first the sandbox's registration.
     seen: u64,
     revision: String,
@@ -71,18 +71,18 @@ impl Reader {
     pub fn new(
         world: &Arc<World>,
         sandbox: &str,
-        way: Way,
+        way: ReadMode,
         registered: u64,
         stop: &watch::Receiver<bool>,
     ) -> Self {
         let kind = match way {
-            Way::Polling => "polling",
-            Way::Watching => "watching",
-            Way::Library => "library",
+            ReadMode::Polling => "polling",
+            ReadMode::Watching => "watching",
+            ReadMode::Library => "library",
         };
         let name = format!("{sandbox}/{kind}");
         Self {
-            dice: Dice::new(world.settings.seed, &name),
+            rng: SeededRng::new(world.settings.seed, &name),
             world: Arc::clone(world),
             sandbox: sandbox.to_owned(),
             name,
@@ -95,13 +95,13 @@ impl Reader {
 
     /// Reads until `stop` is set.
     pub async fn run(mut self) {
-        if self.way == Way::Library {
+        if self.way == ReadMode::Library {
             return self.library().await;
         }
         let mut stop = self.stop.clone();
         while !*stop.borrow_and_update() {
             self.read().await;
-            if self.way == Way::Polling {
+            if self.way == ReadMode::Polling {
                 sleep(PACE).await;
             }
         }
@@ -116,11 +116,11 @@ impl Reader {
         while began.elapsed() < READ_BOUND {
             // A sandbox knows all replicas, but not which of them run.
             let mut places: Vec<Place> = world.members().collect();
-            self.dice.shuffle(&mut places);
+            self.rng.shuffle(&mut places);
             for place in places {
                 let tried = match self.way {
-                    Way::Polling => timeout(TRY, self.poll(place)).await,
-                    Way::Watching | Way::Library => Ok(self.follow(place).await),
+                    ReadMode::Polling => timeout(TRY, self.poll(place)).await,
+                    ReadMode::Watching | ReadMode::Library => Ok(self.follow(place).await),
                 };
                 match tried {
                     Ok(Ok(())) => return,
@@ -180,10 +180,10 @@ impl Reader {
         let opened = timeout(TRY, open).await;
         let opened = opened.map_err(|_| format!("no message within {TRY:?}"))?;
         let (mut stream, mut message) = opened.map_err(|status| said(&status))?;
-        for _ in 0..self.dice.number(1..MESSAGES_MAX) {
+        for _ in 0..self.rng.number(1..MESSAGES_MAX) {
             match message.bundle.take() {
                 Some(bundle) => self.take(asked, place, message.staleness_ms, bundle),
-                None => self.sign_of_life(asked, place, message.staleness_ms, message.generation),
+                None => self.heartbeat(asked, place, message.staleness_ms, message.generation),
             }
             asked = self.world.recorder.now();
             let next = tokio::select! {
@@ -207,7 +207,7 @@ impl Reader {
         self.note(asked, place, bundle.generation, Some(content));
     }
 
-    fn sign_of_life(&mut self, asked: Nanos, place: Place, staleness_ms: u64, generation: u64) {
+    fn heartbeat(&mut self, asked: Nanos, place: Place, staleness_ms: u64, generation: u64) {
         self.note(asked, Some((place, staleness_ms)), generation, None);
     }
 

@@ -12,8 +12,8 @@ use evermint_cluster_tests::Idp;
 use evermint_issuer::{Authentication, Client, Rotation};
 use tokio::sync::watch;
 
-use crate::door::Doors;
-use crate::history::{Call, Event, Issuer, Phase, Place, Recorder, Run, Way};
+use crate::history::{Call, Event, Issuer, Phase, Place, ReadMode, Recorder, Run};
+use crate::issuer_proxy::IssuerProxies;
 use crate::load;
 use crate::net::Network;
 use crate::operator::Operator;
@@ -49,8 +49,8 @@ pub async fn world(settings: Settings, net: Network) -> Result<Arc<World>, Strin
     let strict = Idp::built_in(times::ACCESS_TTL).await;
     let real = Idp::real(times::ACCESS_TTL).await;
     let world = World {
-        strict_doors: Doors::to(strict.address(), &net, places)?,
-        real_doors: Doors::to(real.address(), &net, places)?,
+        strict_proxies: IssuerProxies::to(strict.address(), &net, places)?,
+        real_proxies: IssuerProxies::to(real.address(), &net, places)?,
         strict,
         real,
         credentials: credentials(),
@@ -126,7 +126,7 @@ fn credential(client: String, issuer: Issuer, replay_safe: bool) -> Credential {
     }
 }
 
-/// Starts the founding replicas, and waits until they form a cluster.
+/// Starts the initial replicas, and waits until they form a cluster.
 ///
 /// # Errors
 /// If that takes too long.
@@ -148,7 +148,7 @@ pub async fn replicas(world: &Arc<World>) -> Result<(), String> {
 /// # Errors
 /// If that takes too long.
 pub async fn register(world: &Arc<World>) -> Result<(), String> {
-    let mut operator = Operator::new(world, "founder");
+    let mut operator = Operator::new(world, "setup");
     for credential in &world.credentials {
         if credential.issuer == Issuer::Strict {
             let secret = format!("{}-secret", credential.client);
@@ -192,15 +192,15 @@ pub(crate) fn client(credential: &Credential, secret: String) -> Client {
 }
 
 /// Name of a sandbox, how it reads, and the log position of its registration.
-pub type Registered = (String, Way, u64);
+pub type Registered = (String, ReadMode, u64);
 
 /// Registers the sandboxes, each with some of the providers.
 ///
 /// # Errors
 /// If a call fails.
 pub async fn sandboxes(world: &Arc<World>) -> Result<Vec<Registered>, String> {
-    let mut operator = Operator::new(world, "sandbox founder");
-    let ways = [Way::Polling, Way::Watching, Way::Library];
+    let mut operator = Operator::new(world, "sandbox setup");
+    let ways = [ReadMode::Polling, ReadMode::Watching, ReadMode::Library];
     let mut all = Vec::new();
     for n in 0..3 {
         let providers = world.credentials.iter().skip(n).step_by(2);

@@ -15,8 +15,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::{Channel, Endpoint};
 
-use crate::door::Doors;
 use crate::history::{Event, FaultId, Issuer, Place, Recorder};
+use crate::issuer_proxy::IssuerProxies;
 use crate::net::Network;
 use crate::place::Residence;
 use crate::sandbox::Contents;
@@ -65,16 +65,16 @@ pub struct World {
     pub recorder: Arc<Recorder>,
     /// The network between the places.
     pub net: Network,
-    /// The places: those of the founding members, then the spare ones.
+    /// The places: those of the initial members, then the spare ones.
     pub places: Vec<Residence>,
     /// The built-in issuer.
     pub strict: Idp,
     /// The independent issuer; a second built-in one if node is missing.
     pub real: Idp,
     /// Proxies to the strict issuer.
-    pub strict_doors: Doors,
+    pub strict_proxies: IssuerProxies,
     /// Proxies to the independent issuer.
-    pub real_doors: Doors,
+    pub real_proxies: IssuerProxies,
     /// Credentials that are minted during the whole run.
     pub credentials: Vec<Credential>,
     /// The last observed state of the cluster.
@@ -108,7 +108,7 @@ impl World {
         up.map(|place| place.place).collect()
     }
 
-    /// The places of the founding members.
+    /// The places of the initial members.
     pub fn members(&self) -> std::ops::Range<Place> {
         0..self.settings.replicas
     }
@@ -129,17 +129,17 @@ impl World {
         self.seen.borrow().leader
     }
 
-    /// Returns the leader's place if it is a founding member: others may be removed during a fault.
+    /// Returns the leader's place if it is a initial member: others may be removed during a fault.
     pub fn leading_member(&self) -> Option<Place> {
         self.leader()
             .filter(|leader| self.members().contains(leader))
     }
 
     /// Returns the proxies to an issuer.
-    pub fn doors(&self, issuer: Issuer) -> &Doors {
+    pub fn issuer_proxies(&self, issuer: Issuer) -> &IssuerProxies {
         match issuer {
-            Issuer::Strict => &self.strict_doors,
-            Issuer::Real => &self.real_doors,
+            Issuer::Strict => &self.strict_proxies,
+            Issuer::Real => &self.real_proxies,
         }
     }
 
@@ -283,7 +283,7 @@ impl World {
         of.iter().find_map(|place| self.claim(&[*place]))
     }
 
-    /// Claims every founding place, as soon as none is claimed.
+    /// Claims every initial place, as soon as none is claimed.
     pub async fn claim_all(self: &Arc<Self>, bound: Duration) -> Option<Claim> {
         let all: Vec<Place> = self.members().collect();
         let wait = async {

@@ -19,7 +19,7 @@ use evermint_chaos::run::directed;
 use evermint_chaos::settings::{SPARES, Settings};
 use evermint_chaos::world::{Credential, World};
 use evermint_cluster_tests::{evermint_failpoints, say};
-use evermint_failpoint::{Action, Bug, Point};
+use evermint_failpoint::{Bug, FailpointAction, Point};
 use evermint_issuer::{Fault, Mode, Release};
 use tokio::time::sleep;
 
@@ -137,7 +137,9 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
         let places = || world.members().map(|place| &world.places[place]);
         let members: Vec<Place> = world.members().collect();
         // Block all syncs from now on: the current files are what a power cut would leave.
-        let hold = |place: &Place| Armed::arm(&world, *place, Point::BeforeSync, Action::Hold, "");
+        let hold = |place: &Place| {
+            Armed::arm(&world, *place, Point::BeforeSync, FailpointAction::Hold, "")
+        };
         let held: Result<Vec<_>, _> = members.iter().map(hold).collect();
         let held = held.map_err(|e| e.to_string())?;
         places().for_each(|place| assert!(place.pause()));
@@ -197,7 +199,13 @@ async fn a_bundle_older_than_one_that_was_seen_is_caught() {
         let leader = world.leader().ok_or("no leader")?;
         let behind = world.members().find(|place| *place != leader);
         let behind = behind.ok_or("no follower")?;
-        let held = Armed::arm(&world, behind, Point::BeforeApply, Action::Hold, "");
+        let held = Armed::arm(
+            &world,
+            behind,
+            Point::BeforeApply,
+            FailpointAction::Hold,
+            "",
+        );
         let held = held.map_err(|e| e.to_string())?;
         for credential in &world.credentials {
             world.rotate(credential).await;
@@ -214,8 +222,8 @@ async fn a_value_past_its_end_is_caught() {
     is_caught(Bug::NoExpiry, "I5", async |world| {
         let (credential, _) = replayable(&world).await?;
         let status = world.refresh_status(&credential).await.ok_or("no status")?;
-        let lives = Duration::from_secs(6);
-        world.strict.access_ttl(&credential.client, lives).await;
+        let lifetime = Duration::from_secs(6);
+        world.strict.access_ttl(&credential.client, lifetime).await;
         world.rotate(&credential).await;
         minted(&world, &credential, status.generation, BOUND).await?;
         // The issuer is down for longer than the lifetime of the value.
@@ -224,7 +232,7 @@ async fn a_value_past_its_end_is_caught() {
             ..Fault::everybody(Mode::status(503))
         };
         world.strict.fault(down).await;
-        sleep(lives + SHOWS).await;
+        sleep(lifetime + SHOWS).await;
         world
             .strict
             .handle()

@@ -36,7 +36,7 @@ fn campaign(options: &[&str], name: &str, count: &str) {
 }
 
 #[test]
-fn a_replica_may_die_at_every_step() {
+fn a_replica_may_crash_at_every_step() {
     campaign(&[], "kills", "14");
 }
 

@@ -96,7 +96,7 @@ class Adapter {
     const p = store.get(`${this.model}:${id}`);
     // Two requests with the same refresh token can both pass oidc-provider's "already used?" check and
     // meet here.  `atomic` (default): the second is reuse, as at a server with a transactional store:
-    // the grant dies.  `stock`: what oidc-provider does by itself, both win and the family forks.
+    // the grant is revoked.  `stock`: what oidc-provider does by itself, both win and the family forks.
     if (opt.consume === 'atomic' && this.model === 'RefreshToken' && (!p || p.consumed)) {
       if (p) await revokeGrant(p.grantId, 'reuse_in_race');
       throw new errors.InvalidGrant('refresh token already used');
@@ -333,7 +333,7 @@ async function token(req, res) {
 
   const fault = takeFault(req.idpClient, grant);
   const record = open(arrived, req, form, fault);
-  // `close` without an earlier end: the client hung up.  What it asked for is served all the same, as at
+  // `close` without an earlier end: the client hung up.  Its request is still served, as at
   // any server that does not look at its sockets while it works.
   const end = (how) => { if (requests.end(record, how)) event('token_end', record); };
   const drop = () => { end('dropped'); req.socket.destroy(); };

@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_there_is_not_found() {
+    fn a_missing_object_is_not_found() {
         assert!(found(b"canary-7f3a?~long-enoug").is_empty());
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use evermint_failpoint::{Action, Point};
+use evermint_failpoint::{FailpointAction, Point};
 use evermint_ports::free_port;
 use evermint_proto::v1::{
     CreateJoinTokenRequest, GetClusterStatusRequest, GetClusterStatusResponse, Role,
@@ -171,7 +171,8 @@ impl Cluster {
     pub fn fail_at(&self, n: usize, point: Point) {
         let dir = config::failpoints(&self.replicas[n].config);
         std::fs::create_dir_all(&dir).expect("a directory for failpoints");
-        std::fs::write(dir.join(point.name()), Action::Fail.name()).expect("an armed failpoint");
+        std::fs::write(dir.join(point.name()), FailpointAction::Fail.name())
+            .expect("an armed failpoint");
     }
 
     /// Number of replicas, running or not.
@@ -437,7 +438,7 @@ impl Cluster {
 
 impl Replica {
     /// The port that other replicas connect to.
-    pub(crate) fn peer_door(&self) -> u16 {
+    pub(crate) fn advertised_peer_port(&self) -> u16 {
         self.tap.as_ref().map_or(self.peer_port, |tap| tap.port)
     }
 

@@ -141,7 +141,7 @@ pub(crate) fn write(
     let peers = |of: &[Replica]| {
         let addresses = of
             .iter()
-            .map(|r| format!("\"{}:{}\"", r.host, r.peer_door()));
+            .map(|r| format!("\"{}:{}\"", r.host, r.advertised_peer_port()));
         format!("peers = [{}]", addresses.collect::<Vec<_>>().join(", "))
     };
     let first = &all[..founders];
@@ -178,7 +178,7 @@ listen = "127.0.0.1:{api}"
 
 [peer]
 listen = "127.0.0.1:{peer}"
-advertise = "{host}:{peer_door}"
+advertise = "{host}:{advertised_peer_port}"
 {peer_tls}
 
 [admin]
@@ -222,7 +222,7 @@ filter = "{log}"
         admin = replica.admin_port,
         peer = replica.peer_port,
         host = replica.host,
-        peer_door = replica.peer_door(),
+        advertised_peer_port = replica.advertised_peer_port(),
         kek = kek(dir).display(),
         log_kib = options.log_kib,
         ticket_ttl = millis(options.ticket_ttl),

@@ -98,10 +98,12 @@ impl Gate {
     /// Whether a client is trying to connect and hangs.
     pub fn is_knocked_at(&self) -> bool {
         let sockets = std::fs::read_to_string("/proc/net/tcp").expect("the kernel's sockets");
-        let door = format!(":{:04X}", self.address.port());
+        let port_suffix = format!(":{:04X}", self.address.port());
         sockets.lines().any(|line| {
             let mut columns = line.split_ascii_whitespace().skip(2);
-            let remote = columns.next().is_some_and(|remote| remote.ends_with(&door));
+            let remote = columns
+                .next()
+                .is_some_and(|remote| remote.ends_with(&port_suffix));
             remote && columns.next() == Some(SYN_SENT)
         })
     }
@@ -146,7 +148,7 @@ mod tests {
     use crate::wait::eventually;
 
     #[tokio::test]
-    async fn a_shut_door_lets_nobody_in_until_it_is_opened() {
+    async fn a_shut_proxy_accepts_no_connection_until_it_is_opened() {
         let upstream = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let mut gate = Gate::before(upstream.local_addr().unwrap()).await;
         gate.shut().await;

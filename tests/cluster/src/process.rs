@@ -130,7 +130,8 @@ impl Process {
 
     /// The state of every thread, from `/proc`.
     fn states(&self) -> Vec<char> {
-        let tasks = fs::read_dir(format!("/proc/{}/task", self.id())).expect("the child lives");
+        let tasks =
+            fs::read_dir(format!("/proc/{}/task", self.id())).expect("the child is running");
         tasks
             .flatten()
             .filter_map(|task| fs::read_to_string(task.path().join("stat")).ok())

@@ -170,7 +170,7 @@ impl FakeCluster {
                 if let Some(found) = holds(&self.lock().state) {
                     return found;
                 }
-                applied.changed().await.expect("the cluster lives");
+                applied.changed().await.expect("the cluster is running");
             }
         };
         match tokio::time::timeout(Duration::from_secs(86_400), wait).await {

@@ -12,7 +12,7 @@ use crate::refusal::{Code, Refusal};
 /// The `aud` that Google's libraries sign for every token endpoint.
 const GOOGLE_AUDIENCE: &str = "https://oauth2.googleapis.com/token";
 /// Maximum lifetime of an assertion, in seconds.
-const LIFE_SECONDS_MAX: u64 = 3600;
+const LIFETIME_SECONDS_MAX: u64 = 3600;
 
 /// Public keys by service account.
 #[derive(Default)]
@@ -77,7 +77,7 @@ impl Accounts {
         if claims.exp <= now {
             return Err(invalid("Invalid JWT: it has expired."));
         }
-        if claims.iat > now || claims.exp.saturating_sub(claims.iat) > LIFE_SECONDS_MAX {
+        if claims.iat > now || claims.exp.saturating_sub(claims.iat) > LIFETIME_SECONDS_MAX {
             let why = "Invalid JWT: Token must be a short-lived token (60 minutes) and in a reasonable timeframe.";
             return Err(invalid(why));
         }
@@ -99,7 +99,7 @@ mod tests {
     #[test]
     fn assertions_are_accepted_and_refused_as_rfc_7523_says() {
         let account = ServiceAccount::generate("robot@x.test").unwrap();
-        let stranger = ServiceAccount::generate("robot@x.test").unwrap();
+        let foreign = ServiceAccount::generate("robot@x.test").unwrap();
         let mut accounts = Accounts::default();
         accounts.register(
             "robot@x.test".into(),
@@ -138,7 +138,7 @@ mod tests {
         check(&account, json!({"iss": "nobody@x.test"}), refused);
         check(&account, json!({"iat": null}), refused);
         check(&account, json!({"scope": ""}), Ok(()));
-        check(&stranger, json!({}), refused);
+        check(&foreign, json!({}), refused);
     }
 
     #[test]

@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_client_does_not_say_follows_the_issuer() {
+    fn unset_options_of_a_client_follow_the_issuer() {
         let issuer = Policy {
             grace: Duration::from_secs(9),
             ..Policy::default()

@@ -13,7 +13,7 @@ use crate::refusal::{Code, Refusal};
 /// Required value of `client_assertion_type`.
 pub(crate) const TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 /// Maximum lifetime of an assertion, in seconds.
-const LIFE_SECONDS_MAX: u64 = 600;
+const LIFETIME_SECONDS_MAX: u64 = 600;
 
 /// Accepted assertions, kept until they expire.
 #[derive(Default)]
@@ -61,7 +61,7 @@ impl Accepted {
         if claims.sub != client {
             return Err(invalid("sub is not the client"));
         }
-        if claims.exp <= now || claims.iat > now || claims.exp - claims.iat > LIFE_SECONDS_MAX {
+        if claims.exp <= now || claims.iat > now || claims.exp - claims.iat > LIFETIME_SECONDS_MAX {
             return Err(invalid("the assertion's times are not accepted"));
         }
         self.0.retain(|_, end| *end > now);

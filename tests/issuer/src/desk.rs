@@ -121,10 +121,7 @@ impl Desk {
             if let Some(found) = look(&self.lock()) {
                 return found;
             }
-            changes
-                .changed()
-                .await
-                .expect("the sender lives as long as self");
+            changes.changed().await.expect("self owns the sender");
         }
     }
 

@@ -18,7 +18,7 @@ use crate::config::Slot;
 use crate::hardware::{EPOCH, Time};
 use crate::issuer::{Fate, RefreshToken, Request};
 use crate::mutant::Mutant;
-use crate::world::{Global, Granted, What, World};
+use crate::world::{EventKind, Global, Granted, World};
 
 /// How long a replica has to run without a fault before its journal counts as reachable, in milliseconds.
 const WELL: u64 = 4_000;
@@ -129,7 +129,7 @@ impl World {
         };
         self.coverage.note("tickets that retry a mint in doubt");
         if doubt.waits() {
-            self.check_hearing(ticket.id);
+            self.check_recovery_grace(ticket.id);
         }
         let wait = self.config.settings.doubt_wait_ms;
         if u128::from(wait) > ticket.granted_at.since(doubt.since).as_millis() {
@@ -376,11 +376,11 @@ impl World {
     }
 
     /// Closes the requests that are past their deadline.
-    pub(crate) fn fence_all(&mut self, slot: Slot) {
+    pub(crate) fn check_deadlines(&mut self, slot: Slot) {
         let ids: Vec<CredentialId> = self.replicas[slot].shells.keys().cloned().collect();
         for id in ids {
             if let Some(number) = self.mint_number(slot, &id) {
-                self.fence(slot, &id, number);
+                self.check_deadline(slot, &id, number);
             }
         }
     }
@@ -403,7 +403,7 @@ impl World {
             if late {
                 return self.broken("liveness", open);
             }
-            return self.after(1_000, What::Global(Global::Finish));
+            return self.after(1_000, EventKind::Global(Global::Finish));
         }
         let state = self.consensus.state().clone();
         let hash = state.hash();

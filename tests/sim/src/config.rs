@@ -3,8 +3,8 @@
 use evermint_core::settings::Settings;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 
-use crate::dice::Dice;
 use crate::hardware::Time;
+use crate::rng::SeededRng;
 
 /// A machine of the cluster; the number survives the loss of its disk.
 pub type Slot = usize;
@@ -21,7 +21,7 @@ pub struct Config {
     /// Number of sandboxes.
     pub sandboxes: usize,
     /// When the faults end and the cluster has to recover.
-    pub horizon: Time,
+    pub duration: Time,
     /// The cluster's settings.
     pub settings: Settings,
     /// A replica counts as lost after this time without a heartbeat.
@@ -231,8 +231,8 @@ impl Config {
     /// Derives the configuration from `seed`. Each kind of fault is in about half of the seeds, because one
     /// fault can hide the effects of another.
     pub fn derive(seed: u64) -> Self {
-        let mut dice = Dice::new(seed, 1);
-        let d = &mut dice;
+        let mut rng = SeededRng::new(seed, 1);
+        let d = &mut rng;
         let ttl = d.pick(&[2_000, 4_000, 8_000]);
         let backoff_base = d.range(50, 500);
         let settings = Settings {
@@ -269,7 +269,7 @@ impl Config {
             .collect();
         let few = d.chance(500);
         let drift: u64 = if few { 200 } else { 40_000 };
-        let some = |d: &mut Dice, most| {
+        let some = |d: &mut SeededRng, most| {
             if d.chance(500) {
                 d.range(1, most) as u32
             } else {
@@ -281,7 +281,7 @@ impl Config {
             replicas,
             credentials,
             sandboxes: 2,
-            horizon: d.range(30_000, 120_000),
+            duration: d.range(30_000, 120_000),
             settings,
             lost_after: d.range(1_000, 3_000),
             max_staleness: d.range(2_000, 15_000),
@@ -300,13 +300,13 @@ impl Config {
             slowest: d.pick(&[50, 500, ttl / 2, ttl * 2]),
             schedule: Vec::new(),
         };
-        config.schedule = config.plan(&mut Dice::new(seed, 2));
+        config.schedule = config.plan(&mut SeededRng::new(seed, 2));
         config
     }
 
     /// Chooses the faults and their times.
-    fn plan(&self, d: &mut Dice) -> Vec<(Time, Fault)> {
-        type Draw = fn(&Config, &mut Dice) -> Fault;
+    fn plan(&self, d: &mut SeededRng) -> Vec<(Time, Fault)> {
+        type Draw = fn(&Config, &mut SeededRng) -> Fault;
         let kinds: [(Draw, u64); 20] = [
             (|c, d| c.crash(d), 6),
             (|c, d| c.crash_at(d), 8),
@@ -378,7 +378,7 @@ impl Config {
         for (draw, most) in kinds {
             if d.chance(450) {
                 for _ in 0..d.range(1, most) {
-                    let at = d.range(2_000, self.horizon - 1_000);
+                    let at = d.range(2_000, self.duration - 1_000);
                     schedule.push((at, draw(self, d)));
                 }
             }
@@ -388,7 +388,7 @@ impl Config {
     }
 
     /// Returns a duration, sometimes shorter and sometimes longer than a ticket.
-    fn span(&self, d: &mut Dice) -> u64 {
+    fn span(&self, d: &mut SeededRng) -> u64 {
         let ttl = self.settings.ticket_ttl_ms;
         match d.below(4) {
             0 => d.range(10, 500),
@@ -398,14 +398,14 @@ impl Config {
         }
     }
 
-    fn crash(&self, d: &mut Dice) -> Fault {
+    fn crash(&self, d: &mut SeededRng) -> Fault {
         Fault::Crash {
             slot: d.below(self.replicas),
             down: self.span(d),
         }
     }
 
-    fn pause(&self, d: &mut Dice) -> Fault {
+    fn pause(&self, d: &mut SeededRng) -> Fault {
         Fault::Pause {
             slot: d.below(self.replicas),
             length: self.span(d),
@@ -413,7 +413,7 @@ impl Config {
         }
     }
 
-    fn lose_disk(&self, d: &mut Dice) -> Fault {
+    fn lose_disk(&self, d: &mut SeededRng) -> Fault {
         let slot = d.below(self.replicas);
         let down = d.range(100, 5_000);
         let fault = Fault::LoseDisk { slot, down };
@@ -423,14 +423,14 @@ impl Config {
         }
     }
 
-    fn leave(&self, d: &mut Dice) -> Fault {
+    fn leave(&self, d: &mut SeededRng) -> Fault {
         Fault::Leave {
             slot: d.below(self.replicas),
             away: d.range(100, 20_000),
         }
     }
 
-    fn at(&self, d: &mut Dice, then: Fault) -> Fault {
+    fn at(&self, d: &mut SeededRng, then: Fault) -> Fault {
         let step = d.pick(&[
             Step::Asked,
             Step::Granted,
@@ -445,17 +445,17 @@ impl Config {
         Fault::At { step, then }
     }
 
-    fn crash_at(&self, d: &mut Dice) -> Fault {
+    fn crash_at(&self, d: &mut SeededRng) -> Fault {
         let then = self.crash(d);
         self.at(d, then)
     }
 
-    fn pause_at(&self, d: &mut Dice) -> Fault {
+    fn pause_at(&self, d: &mut SeededRng) -> Fault {
         let then = self.pause(d);
         self.at(d, then)
     }
 
-    fn leader(&self, d: &mut Dice) -> Fault {
+    fn leader(&self, d: &mut SeededRng) -> Fault {
         let then = Box::new(match d.below(4) {
             0 => self.crash(d),
             1 => self.pause(d),
@@ -466,7 +466,7 @@ impl Config {
     }
 
     /// The leader's wall clock jumps during a mint.
-    fn step_leader_at(&self, d: &mut Dice) -> Fault {
+    fn step_leader_at(&self, d: &mut SeededRng) -> Fault {
         let ttl = self.settings.ticket_ttl_ms;
         let by = d.range(ttl / 2, 4 * ttl) as i64;
         let slot = 0;
@@ -474,7 +474,7 @@ impl Config {
         self.at(d, Fault::Leader { then })
     }
 
-    fn cut(&self, d: &mut Dice) -> Fault {
+    fn cut(&self, d: &mut SeededRng) -> Fault {
         let one = d.below(self.replicas);
         let others = (0..self.replicas).filter(|s| *s != one);
         let ways = match d.below(4) {
@@ -496,7 +496,7 @@ impl Config {
         }
     }
 
-    fn step_wall(&self, d: &mut Dice) -> Fault {
+    fn step_wall(&self, d: &mut SeededRng) -> Fault {
         let by = match d.below(3) {
             0 => d.range(100, 3_000),
             1 => d.range(3_000, 60_000),
@@ -508,7 +508,7 @@ impl Config {
         }
     }
 
-    fn operate(&self, d: &mut Dice) -> Fault {
+    fn operate(&self, d: &mut SeededRng) -> Fault {
         let credential = d.below(self.credentials.len());
         match d.below(6) {
             0 | 1 => Fault::Reconfigure { credential },

@@ -19,7 +19,7 @@ use crate::config::Slot;
 use crate::hardware::Time;
 use crate::membership::{Group, Observations};
 use crate::mutant::Mutant;
-use crate::world::{Global, Local, Message, What, World};
+use crate::world::{EventKind, Global, Local, Message, World};
 
 /// How long a majority waits before it elects a new leader, in milliseconds.
 const ELECTION: (u64, u64) = (500, 2_000);
@@ -42,7 +42,7 @@ pub(crate) struct Consensus {
     pub(crate) elected_at: Time,
     /// When the leader last had a majority.
     fine_at: Time,
-    patience: u64,
+    election_timeout: u64,
 }
 
 /// A log entry.
@@ -215,7 +215,7 @@ impl World {
             reply_to,
             seen_by,
         });
-        let latency = self.dice.range(1, 15);
+        let latency = self.rng.range(1, 15);
         let term = self.consensus.term;
         self.later(slot, latency, Local::Committed(term, number));
     }
@@ -313,11 +313,11 @@ impl World {
 
     /// Elects a leader if there is none, and sometimes without a reason. Called regularly.
     pub(crate) fn consider_election(&mut self) {
-        self.after(200, What::Global(Global::Election));
+        self.after(200, EventKind::Global(Global::Election));
         let leader = self.consensus.leader;
         if leader.is_some_and(|l| self.truly_leads(l) && self.has_quorum(l)) {
             self.consensus.fine_at = self.now;
-        } else if self.now > self.consensus.fine_at + self.consensus.patience {
+        } else if self.now > self.consensus.fine_at + self.consensus.election_timeout {
             self.elect();
         }
     }
@@ -334,7 +334,7 @@ impl World {
         let group = &mut self.consensus.group;
         if let [former, _] = &group.membership.voters[..]
             && !group.is_joint_committed
-            && self.dice.chance(500)
+            && self.rng.chance(500)
         {
             let former = vec![former.clone()];
             let both = std::mem::replace(&mut group.membership.voters, former);
@@ -358,20 +358,20 @@ impl World {
         if fit.is_empty() {
             return;
         }
-        let slot = self.dice.pick(&fit);
+        let slot = self.rng.pick(&fit);
         self.coverage.note("elections");
         self.consensus.term += 1;
         self.consensus.leader = Some(slot);
         self.consensus.elected_at = self.now;
         self.consensus.fine_at = self.now;
-        self.consensus.patience = self.dice.range(ELECTION.0, ELECTION.1);
+        self.consensus.election_timeout = self.rng.range(ELECTION.0, ELECTION.1);
         let term = self.consensus.term;
         self.note(|| format!("replica {slot} leads term {term}"));
 
         // The new leader may commit entries that it received, in order. Their proposers get no response.
         let pending = std::mem::take(&mut self.consensus.pending);
         let whole = pending.iter().take_while(|p| p.seen_by[slot]).count();
-        let kept = self.dice.below(whole + 1);
+        let kept = self.rng.below(whole + 1);
         for pending in pending.into_iter().take(kept) {
             self.coverage.note("entries committed by the next leader");
             self.commit(pending.entry);
@@ -379,7 +379,7 @@ impl World {
         let upto = self.consensus.log.len();
         self.replicated(slot);
         // The leader's state machine has to work whether or not it has applied the whole log at its election.
-        let early = self.dice.chance(500);
+        let early = self.rng.chance(500);
         if !early {
             self.advance(slot, upto);
         }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::config::{Fault, Slot};
 use crate::issuer::Fate;
-use crate::world::{Global, Healed, What, World};
+use crate::world::{EventKind, Global, Healed, World};
 
 impl Fault {
     /// Returns the same fault for another replica.
@@ -57,12 +57,12 @@ impl World {
             Fault::Crash { slot, down } if self.replicas[slot].up => {
                 self.coverage.note("crashes");
                 self.kill(slot);
-                self.after(down, What::Global(Global::Restart(slot)));
+                self.after(down, EventKind::Global(Global::Restart(slot)));
             }
             Fault::LoseDisk { slot, down } if self.may_lose_disk(slot) => {
                 self.coverage.note("disks lost");
                 self.replace_disk(slot);
-                self.after(down, What::Global(Global::Restart(slot)));
+                self.after(down, EventKind::Global(Global::Restart(slot)));
             }
             Fault::Pause {
                 slot,
@@ -82,7 +82,7 @@ impl World {
                     self.coverage.note("machines suspended");
                     self.replicas[slot].hardware.suspended += length;
                 }
-                self.after(length, What::Global(Global::Resume(slot)));
+                self.after(length, EventKind::Global(Global::Resume(slot)));
             }
             Fault::Crash { .. } | Fault::LoseDisk { .. } | Fault::Pause { .. } => {}
             Fault::Cut { ways, length } => {
@@ -90,7 +90,7 @@ impl World {
                 for way in &ways {
                     *self.cuts.entry(*way).or_default() += 1;
                 }
-                self.after(length, What::Global(Global::Heal(ways)));
+                self.after(length, EventKind::Global(Global::Heal(ways)));
             }
             Fault::StepWall { slot, by } if self.may_set(slot) => {
                 self.coverage.note("wall clocks set");
@@ -176,7 +176,7 @@ impl World {
     pub(crate) fn replace_disk(&mut self, slot: Slot) {
         self.kill(slot);
         self.lose(Fate::Journalled(slot), "its disk was lost");
-        let installation = InstallationId(self.dice.id());
+        let installation = InstallationId(self.rng.id());
         let replica = &mut self.replicas[slot];
         replica.installation = installation;
         replica.journal.clear();
@@ -208,7 +208,7 @@ impl World {
             self.after(0, what);
         }
         if !self.config.answer_first {
-            self.fence_all(slot);
+            self.check_deadlines(slot);
         }
     }
 
@@ -244,6 +244,6 @@ impl World {
         let at = self.now;
         self.healed = Some(Healed { at, newest });
         self.note(|| "all faults have ended".to_owned());
-        self.after(2_000, What::Global(Global::Finish));
+        self.after(2_000, EventKind::Global(Global::Finish));
     }
 }

@@ -12,7 +12,6 @@
 mod check;
 pub mod config;
 mod consensus;
-pub mod dice;
 mod faults;
 pub mod hardware;
 mod issuer;
@@ -26,6 +25,7 @@ mod replica;
 pub mod report;
 mod reports;
 mod revoking;
+pub mod rng;
 mod shell;
 pub mod shrink;
 mod world;

@@ -7,14 +7,15 @@ use std::time::Duration;
 use evermint_core::command::{Command, Proposal, RaiseFeatureLevel, RemoveReplica};
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::time::MonoMs;
-use evermint_protocol::membership::{Membership, Step, next_feature_level, next_step};
+use evermint_protocol::membership::{Membership, MembershipStep, next_feature_level, next_step};
 use evermint_protocol::voters::{
-    Contact, Health, Members, Observer, VOTERS_MAX, check_removal, majority, next_voters,
+    Contact, Observer, RegisteredReplicas, VOTERS_MAX, VoterHealth, check_removal, majority,
+    next_voters,
 };
 
 use crate::config::Slot;
 use crate::mutant::Mutant;
-use crate::world::{Global, Local, What, World};
+use crate::world::{EventKind, Global, Local, World};
 
 /// How long a standby has to be caught up before it may vote.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
@@ -40,7 +41,7 @@ pub(crate) struct Group {
 pub(crate) struct Observations {
     observer: Observer,
     heartbeats: BTreeMap<ReplicaId, Heartbeat>,
-    health: Members,
+    health: RegisteredReplicas,
 }
 
 #[derive(Clone, Copy)]
@@ -54,7 +55,7 @@ impl Observations {
         Self {
             observer: Observer::new(lost_after, STABLE_AFTER),
             heartbeats: BTreeMap::new(),
-            health: Members::new(),
+            health: RegisteredReplicas::new(),
         }
     }
 
@@ -75,10 +76,10 @@ impl World {
         let state = self.consensus.state();
         let nodes = state.replicas.values();
         let nodes = nodes.map(|r| (r.id, r.peer_address.clone())).collect();
-        let members: Members = state
+        let members: RegisteredReplicas = state
             .replicas
             .keys()
-            .map(|id| (*id, Health::Stable))
+            .map(|id| (*id, VoterHealth::Stable))
             .collect();
         let first = BTreeSet::from([ReplicaId(1)]);
         let voters = next_voters(ReplicaId(1), &first, &members).unwrap_or(first);
@@ -195,22 +196,22 @@ impl World {
         let step = next_step(&state, leader, &group.membership, &health);
         match step {
             None => {}
-            Some(Step::AddLearner(id, address)) => {
+            Some(MembershipStep::AddLearner(id, address)) => {
                 group.membership.nodes.insert(id, address);
             }
-            Some(Step::DropLearners(ids)) => {
+            Some(MembershipStep::DropLearners(ids)) => {
                 group.membership.nodes.retain(|id, _| !ids.contains(id));
             }
-            Some(Step::SetVoters(next)) => {
+            Some(MembershipStep::SetVoters(next)) => {
                 if group.membership.voters.len() == 1 {
                     group.membership.voters.push(next);
                     group.is_joint_committed = false;
                 }
-                let delay = self.dice.range(1, 15);
+                let delay = self.rng.range(1, 15);
                 let term = self.consensus.term;
                 self.later(slot, delay, Local::VotersReplicated(term));
             }
-            Some(Step::RemoveReplica(replica)) => {
+            Some(MembershipStep::RemoveReplica(replica)) => {
                 self.coverage
                     .note("replicas replaced after the loss of a disk");
                 self.command(slot, Command::RemoveReplica(RemoveReplica { replica }));
@@ -219,7 +220,7 @@ impl World {
     }
 
     fn command(&mut self, slot: Slot, command: Command) {
-        let request = RequestId(self.dice.id());
+        let request = RequestId(self.rng.id());
         let proposal = Proposal {
             request,
             by: None,
@@ -239,7 +240,7 @@ impl World {
         let group = &mut self.consensus.group;
         if !group.is_joint_committed {
             group.is_joint_committed = true;
-            let delay = self.dice.range(1, 15);
+            let delay = self.rng.range(1, 15);
             return self.later(slot, delay, Local::VotersReplicated(term));
         }
         group.membership.voters.remove(0);
@@ -276,7 +277,7 @@ impl World {
             return;
         }
         let again = Global::CheckLeave(slot, installation, away);
-        self.after(LEAVE_CHECK, What::Global(again));
+        self.after(LEAVE_CHECK, EventKind::Global(again));
         let replica = &self.replicas[slot];
         let Some(id) = id.filter(|_| !replica.paused) else {
             return;
@@ -313,7 +314,7 @@ impl World {
         if !has_vote {
             self.coverage.note("replicas that left");
             self.replace_disk(slot);
-            self.after(away, What::Global(Global::Restart(slot)));
+            self.after(away, EventKind::Global(Global::Restart(slot)));
         }
     }
 
@@ -322,7 +323,7 @@ impl World {
         if let Some(slot) = self.slot_of(replica) {
             let installation = self.replicas[slot].installation;
             let check = Global::CheckLeave(slot, installation, LEAVE_CHECK);
-            self.after(LEAVE_CHECK, What::Global(check));
+            self.after(LEAVE_CHECK, EventKind::Global(check));
         }
     }
 
@@ -332,7 +333,7 @@ impl World {
             self.coverage.note("upgrades");
             self.kill(slot);
             self.replicas[slot].version = 2;
-            self.after(200, What::Global(Global::Restart(slot)));
+            self.after(200, EventKind::Global(Global::Restart(slot)));
         }
     }
 

@@ -10,7 +10,7 @@ use evermint_protocol::owner::Event;
 use evermint_protocol::revoker;
 
 use crate::config::Slot;
-use crate::world::{Local, Message, What, World};
+use crate::world::{EventKind, Local, Message, World};
 
 /// When the proposer repeats a proposal, in milliseconds.
 const RESEND: u64 = 700;
@@ -21,14 +21,14 @@ const GIVE_UP: u64 = 2_500;
 /// A proposal that waits for its response.
 #[derive(Clone, Debug)]
 pub(crate) struct Outgoing {
-    pub(crate) who: Who,
+    pub(crate) proposer: Proposer,
     pub(crate) proposal: Proposal,
     sent: u32,
 }
 
 /// The part that made the proposal.
 #[derive(Clone, Debug)]
-pub(crate) enum Who {
+pub(crate) enum Proposer {
     Owner(CredentialId),
     Revoker(RevocationId),
     Operator(u64),
@@ -39,25 +39,25 @@ impl World {
     /// Sends a message; messages from a machine to itself always arrive.
     pub(crate) fn send(&mut self, from: Slot, to: Slot, message: Message) {
         if from == to {
-            self.after(0, What::Message(to, message));
+            self.after(0, EventKind::Message(to, message));
             return;
         }
-        let copies = match self.healed.is_none() && self.dice.chance(self.config.doubled) {
+        let copies = match self.healed.is_none() && self.rng.chance(self.config.doubled) {
             true => 2,
             false => 1,
         };
         for _ in 0..copies {
-            let lost = self.healed.is_none() && self.dice.chance(self.config.lost);
+            let lost = self.healed.is_none() && self.rng.chance(self.config.lost);
             if lost || self.cuts.contains_key(&(from, to)) {
                 self.coverage.note("messages lost");
                 continue;
             }
-            let late = self.healed.is_none() && self.dice.chance(self.config.late);
+            let late = self.healed.is_none() && self.rng.chance(self.config.late);
             let delay = match late {
-                true => self.dice.range(1_000, 20_000),
-                false => self.dice.range(1, 12),
+                true => self.rng.range(1_000, 20_000),
+                false => self.rng.range(1, 12),
             };
-            self.after(delay, What::Message(to, message.clone()));
+            self.after(delay, EventKind::Message(to, message.clone()));
         }
     }
 
@@ -86,7 +86,7 @@ impl World {
             }
             Message::Beat {
                 from,
-                life,
+                incarnation,
                 me,
                 as_of,
                 wall,
@@ -106,11 +106,11 @@ impl World {
                     self.arm_leader(slot);
                 }
                 if self.truly_leads(slot) && self.has_quorum(slot) {
-                    self.confirm(slot, from, life, as_of);
+                    self.confirm(slot, from, incarnation, as_of);
                 }
             }
             Message::Confirmed {
-                life,
+                incarnation,
                 as_of,
                 upto,
                 clock,
@@ -118,7 +118,7 @@ impl World {
             } => {
                 let boot = self.replicas[slot].hardware.read(self.now).boot;
                 let replica = &mut self.replicas[slot];
-                if replica.life != life {
+                if replica.incarnation != incarnation {
                     return;
                 }
                 let push = replica.clock.synchronize(clock, boot);
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// The leader sends its commit position and the cluster time to a replica, if it knows the time.
-    fn confirm(&mut self, slot: Slot, to: Slot, life: u64, as_of: MonoMs) {
+    fn confirm(&mut self, slot: Slot, to: Slot, incarnation: u64, as_of: MonoMs) {
         let Some(clock) = self.stamp(slot) else {
             return self
                 .coverage
@@ -161,7 +161,7 @@ impl World {
         let own = (slot, leader.hardware.read(self.now).wall);
         let others = leader.walls(self.now).filter(|(other, _)| *other != slot);
         let confirmed = Message::Confirmed {
-            life,
+            incarnation,
             as_of,
             upto: self.consensus.log.len(),
             clock,
@@ -170,15 +170,21 @@ impl World {
         self.send(slot, to, confirmed);
     }
 
-    /// Proposes a command of `who` through the replica in `slot`.
-    pub(crate) fn propose(&mut self, slot: Slot, who: Who, request: RequestId, command: Command) {
+    /// Proposes a command of `proposer` through the replica in `slot`.
+    pub(crate) fn propose(
+        &mut self,
+        slot: Slot,
+        proposer: Proposer,
+        request: RequestId,
+        command: Command,
+    ) {
         let proposal = Proposal {
             request,
             by: None,
             command,
         };
         let outgoing = Outgoing {
-            who,
+            proposer,
             proposal,
             sent: 0,
         };
@@ -231,16 +237,16 @@ impl World {
         let Some(outgoing) = self.replicas[slot].outgoing.remove(&request) else {
             return;
         };
-        match outgoing.who {
-            Who::Owner(credential) => {
+        match outgoing.proposer {
+            Proposer::Owner(credential) => {
                 self.after_proposal(slot, &outgoing.proposal.command, &answer);
                 self.step(slot, &credential, Event::Proposed(answer));
             }
-            Who::Revoker(id) => {
+            Proposer::Revoker(id) => {
                 self.revoke_step(slot, &id, revoker::Event::Proposed(answer));
             }
-            Who::Operator(script) => self.operated(script, request, answer),
-            Who::Nobody => {}
+            Proposer::Operator(script) => self.operated(script, request, answer),
+            Proposer::Nobody => {}
         }
     }
 

@@ -23,11 +23,11 @@ use evermint_core::time::UnixMs;
 use crate::consensus::Entry;
 use crate::hardware::{EPOCH, Hardware};
 use crate::membership::address;
-use crate::network::Who;
+use crate::network::Proposer;
 use crate::readers::Reader;
 use crate::replica::Replica;
 use crate::shell::sealed;
-use crate::world::{Global, What, World};
+use crate::world::{EventKind, Global, World};
 
 /// Commands to send in order.
 #[derive(Debug)]
@@ -43,11 +43,11 @@ impl World {
         for drift_ppm in self.config.drift_ppm.clone() {
             let hardware = Hardware {
                 drift_ppm,
-                booted: self.dice.range(0, 1_000_000),
+                booted: self.rng.range(0, 1_000_000),
                 suspended: 0,
-                wall_off: self.dice.range(0, 200) as i64 - 100,
+                wall_off: self.rng.range(0, 200) as i64 - 100,
             };
-            let installation = InstallationId(self.dice.id());
+            let installation = InstallationId(self.rng.id());
             let replica = Replica::new(hardware, installation, lost_after);
             self.replicas.push(replica);
         }
@@ -68,13 +68,13 @@ impl World {
             commands.push(self.register(slot));
         }
         for index in 0..self.config.credentials.len() {
-            let id = self.dice.id();
+            let id = self.rng.id();
             self.ids.push(new_id(id, index));
             commands.push(self.create(index));
             commands.push(self.configure(index));
         }
         for n in 0..self.config.sandboxes {
-            let id = SandboxId(self.dice.id());
+            let id = SandboxId(self.rng.id());
             self.readers.push(Reader::new(id));
             commands.push(Command::CreateSandbox(CreateSandbox {
                 id,
@@ -86,7 +86,7 @@ impl World {
         }
         commands.push(self.route());
         for command in commands {
-            let request = RequestId(self.dice.id());
+            let request = RequestId(self.rng.id());
             let at = UnixMs(EPOCH);
             let proposal = Proposal {
                 request,
@@ -251,7 +251,7 @@ impl World {
             true => Command::RevokeProvider(RevokeProvider { id }),
             false => Command::DeleteProvider(DeleteProvider { id }),
         });
-        self.ids[index] = new_id(self.dice.id(), index);
+        self.ids[index] = new_id(self.rng.id(), index);
         commands.push(self.create(index));
         commands.push(self.configure(index));
         commands.extend(sandboxes.map(|s| self.attach(s, index)));
@@ -261,13 +261,13 @@ impl World {
 
     /// Starts a script.
     pub(crate) fn perform(&mut self, commands: Vec<Command>, delay: u64) {
-        let number = self.dice.roll();
+        let number = self.rng.roll();
         let script = Script {
             commands: commands.into(),
-            request: RequestId(self.dice.id()),
+            request: RequestId(self.rng.id()),
         };
         self.scripts.insert(number, script);
-        self.after(delay, What::Global(Global::Operate(number)));
+        self.after(delay, EventKind::Global(Global::Operate(number)));
     }
 
     /// Proposes the next command of a script through any replica, and repeats it until it is answered.
@@ -280,10 +280,10 @@ impl World {
             self.scripts.remove(&number);
             return;
         };
-        self.after(4_000, What::Global(Global::Operate(number)));
-        let slot = self.dice.below(self.replicas.len());
+        self.after(4_000, EventKind::Global(Global::Operate(number)));
+        let slot = self.rng.below(self.replicas.len());
         if self.replicas[slot].up && !self.replicas[slot].paused {
-            self.propose(slot, Who::Operator(number), request, command);
+            self.propose(slot, Proposer::Operator(number), request, command);
         }
     }
 
@@ -294,7 +294,7 @@ impl World {
         request: RequestId,
         answer: Result<Answer, ProposeError>,
     ) {
-        let fresh = RequestId(self.dice.id());
+        let fresh = RequestId(self.rng.id());
         let Some(script) = self.scripts.get_mut(&number) else {
             return;
         };

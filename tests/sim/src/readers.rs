@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use evermint_core::bundle;
 use evermint_core::id::{CredentialId, Generation, Position, SandboxId};
-use evermint_protocol::reader::{Admission, RECENT, SeenGeneration, admit};
+use evermint_protocol::reader::{RECENT, ReadDecision, SeenGeneration, admit};
 
 use crate::config::Slot;
 use crate::hardware::Time;
 use crate::mutant::Mutant;
-use crate::world::{Global, Message, What, World};
+use crate::world::{EventKind, Global, Message, World};
 
 /// A bundle, reduced to its generation and the version of each credential.
 #[derive(Clone, Debug)]
@@ -63,16 +63,16 @@ pub(crate) struct Client {
 impl World {
     /// A client asks a replica for tokens.
     pub(crate) fn request_tokens(&mut self, client: usize) {
-        let pause = self.dice.range(20, 700);
-        self.after(pause, What::Global(Global::RequestTokens(client)));
+        let pause = self.rng.range(20, 700);
+        self.after(pause, EventKind::Global(Global::RequestTokens(client)));
         self.clients[client].serial += 1;
         let message = Message::RequestTokens {
             client,
             serial: self.clients[client].serial,
         };
-        let slot = self.dice.below(self.replicas.len());
-        let delay = self.dice.range(1, 20);
-        self.after(delay, What::Message(slot, message));
+        let slot = self.rng.below(self.replicas.len());
+        let delay = self.rng.range(1, 20);
+        self.after(delay, EventKind::Message(slot, message));
     }
 
     /// A replica sends the tokens that all replicas know, if its state is recent.
@@ -92,13 +92,13 @@ impl World {
         let tokens = tokens
             .filter(|(_, position)| *position <= settled)
             .collect();
-        let delay = self.dice.range(1, 20);
+        let delay = self.rng.range(1, 20);
         let answer = Global::Tokens {
             client,
             serial,
             tokens,
         };
-        self.after(delay, What::Global(answer));
+        self.after(delay, EventKind::Global(answer));
     }
 
     /// Checks G6 when a client receives tokens.
@@ -125,8 +125,8 @@ impl World {
 
     /// Sends a read to a replica.
     pub(crate) fn read(&mut self, reader: usize) {
-        let pause = self.dice.range(100, 1_500);
-        self.after(pause, What::Global(Global::Read(reader)));
+        let pause = self.rng.range(100, 1_500);
+        self.after(pause, EventKind::Global(Global::Read(reader)));
         self.readers[reader].serial += 1;
         let message = Message::Read {
             reader,
@@ -135,9 +135,9 @@ impl World {
             min_ttl: self.min_ttl(reader),
             tries: 0,
         };
-        let slot = self.dice.below(self.replicas.len());
-        let delay = self.dice.range(1, 20);
-        self.after(delay, What::Message(slot, message));
+        let slot = self.rng.below(self.replicas.len());
+        let delay = self.rng.range(1, 20);
+        self.after(delay, EventKind::Message(slot, message));
     }
 
     /// A replica answers a read, delays it, or refuses it.
@@ -162,7 +162,7 @@ impl World {
         let staleness = replica.freshness.staleness(now);
         let max = Duration::from_millis(self.config.max_staleness);
         let bundle = match admit(replica.state.meta.position, staleness, min, max) {
-            Admission::WaitFor(_) if tries < 5 => {
+            ReadDecision::WaitFor(_) if tries < 5 => {
                 self.coverage.note("reads that waited for the log");
                 let again = Message::Read {
                     reader,
@@ -171,17 +171,17 @@ impl World {
                     min_ttl,
                     tries: tries + 1,
                 };
-                return self.after(100, What::Message(slot, again));
+                return self.after(100, EventKind::Message(slot, again));
             }
-            Admission::WaitFor(_) => {
+            ReadDecision::WaitFor(_) => {
                 self.coverage.note("reads sent elsewhere");
                 None
             }
-            Admission::Refuse(_) => {
+            ReadDecision::Refuse(_) => {
                 self.coverage.note("reads refused as too stale");
                 None
             }
-            Admission::Serve => {
+            ReadDecision::Serve => {
                 self.check_fresh(slot);
                 self.check_clock(slot, staleness.unwrap_or_default());
                 self.note_lifetimes(slot);
@@ -199,16 +199,16 @@ impl World {
                 })
             }
         };
-        let delay = match self.dice.chance(50) {
-            true => self.dice.range(100, 2_000),
-            false => self.dice.range(1, 20),
+        let delay = match self.rng.chance(50) {
+            true => self.rng.range(100, 2_000),
+            false => self.rng.range(1, 20),
         };
         let answer = Global::Answer {
             reader,
             serial,
             bundle,
         };
-        self.after(delay, What::Global(answer));
+        self.after(delay, EventKind::Global(answer));
     }
 
     /// Checks G6 when a sandbox receives a bundle.

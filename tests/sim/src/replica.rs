@@ -23,10 +23,10 @@ use crate::hardware::{Hardware, Time};
 use crate::issuer::Fate;
 use crate::membership::Observations;
 use crate::mutant::Mutant;
-use crate::network::{Outgoing, Who};
+use crate::network::{Outgoing, Proposer};
 use crate::revoking::{RevokeShell, Revoking};
 use crate::shell::Shell;
-use crate::world::{Local, Message, What, World};
+use crate::world::{EventKind, Local, Message, World};
 
 /// Interval of heartbeats, in milliseconds.
 const HEARTBEAT: u64 = 400;
@@ -40,9 +40,9 @@ pub(crate) struct Replica {
     pub(crate) paused: bool,
     /// Its clocks when it was last paused.
     pub(crate) paused_at: Clocks,
-    pub(crate) deferred: Vec<What>,
+    pub(crate) deferred: Vec<EventKind>,
     /// Number of its current process.
-    pub(crate) life: u64,
+    pub(crate) incarnation: u64,
     /// Since when it has no fault.
     pub(crate) well_since: Time,
     /// When its cluster clock was last seen to be right.
@@ -98,7 +98,7 @@ impl Replica {
             paused: false,
             paused_at: Clocks::default(),
             deferred: Vec::new(),
-            life: 0,
+            incarnation: 0,
             well_since: 0,
             clock_right_at: 0,
             installation,
@@ -181,7 +181,7 @@ impl World {
             self.coverage.note("corrections of the cluster clock");
             let ahead_ms = millis(ahead);
             let proposal = Proposal {
-                request: RequestId(self.dice.id()),
+                request: RequestId(self.rng.id()),
                 by: None,
                 command: Command::CorrectClock(CorrectClock { ahead_ms }),
             };
@@ -207,8 +207,8 @@ impl World {
         let session = self.session();
         let lost_after = std::time::Duration::from_millis(self.config.lost_after);
         // The applied state is not synced: the process starts with an older one, and catches up.
-        let behind = self.dice.below(20);
-        let reload = self.dice.chance(100);
+        let behind = self.rng.below(20);
+        let reload = self.rng.chance(100);
         let len = self.consensus.log.len();
         let replica = &mut self.replicas[slot];
         replica.applied = replica
@@ -223,7 +223,7 @@ impl World {
         }
         replica.state = Arc::new(state);
         replica.up = true;
-        replica.life += 1;
+        replica.incarnation += 1;
         replica.session = session;
         replica.clock = ClusterClock::new();
         let boot = replica.hardware.read(self.now).boot;
@@ -260,19 +260,19 @@ impl World {
         self.drop_revokers(slot);
         // Unfinished writes and removals may have reached the disk or not.
         for entry in std::mem::take(&mut self.replicas[slot].writes) {
-            if self.dice.chance(500) {
+            if self.rng.chance(500) {
                 self.write(slot, entry);
             }
         }
         for entry in std::mem::take(&mut self.replicas[slot].removed) {
             let replica = &mut self.replicas[slot];
-            if self.dice.chance(500) && !replica.journal.contains_key(&entry.credential) {
+            if self.rng.chance(500) && !replica.journal.contains_key(&entry.credential) {
                 replica.journal.insert(entry.credential.clone(), entry);
             }
         }
         self.lose(
             Fate::Delivered(slot),
-            "the replica died between answer and journal",
+            "the replica crashed between answer and journal",
         );
         let replica = &mut self.replicas[slot];
         replica.up = false;
@@ -280,7 +280,7 @@ impl World {
         replica.deferred.clear();
         replica.shells.clear();
         replica.outgoing.clear();
-        replica.life += 1;
+        replica.incarnation += 1;
         self.note(|| format!("replica {slot} is killed"));
     }
 
@@ -304,7 +304,7 @@ impl World {
             Local::Admitted(credential, number) => self.admitted(slot, &credential, number),
             Local::Written(entry, good) => self.written(slot, entry, good),
             Local::Connected(credential, mint) => self.connected(slot, &credential, mint),
-            Local::Fence(credential, mint) => self.fence(slot, &credential, mint),
+            Local::Deadline(credential, mint) => self.check_deadline(slot, &credential, mint),
             Local::Reply(credential, mint, result) => self.reply(slot, &credential, mint, result),
             Local::Resend(request) => {
                 if self.replicas[slot].outgoing.contains_key(&request) {
@@ -388,7 +388,7 @@ impl World {
         let known = self.replicas[slot].shells.keys();
         let all: BTreeSet<CredentialId> = state.credentials.keys().chain(known).cloned().collect();
         for id in all.into_iter().filter(concerned) {
-            let delay = self.dice.range(0, 3);
+            let delay = self.rng.range(0, 3);
             self.later(slot, delay, Local::Look(id));
         }
         let moved = touched.is_none_or(|touched| {
@@ -436,7 +436,7 @@ impl World {
             return;
         }
         for command in commands {
-            let request = RequestId(self.dice.id());
+            let request = RequestId(self.rng.id());
             let proposal = Proposal {
                 request,
                 by: None,
@@ -465,7 +465,7 @@ impl World {
         };
         let beat = Message::Beat {
             from: slot,
-            life: replica.life,
+            incarnation: replica.incarnation,
             me: replica.me(),
             as_of,
             wall: clocks.wall,
@@ -494,8 +494,8 @@ impl World {
                 "commit-mint" => "answers committed after a restart",
                 _ => "tickets abandoned after a restart",
             });
-            let request = RequestId(self.dice.id());
-            self.propose(slot, Who::Nobody, request, command);
+            let request = RequestId(self.rng.id());
+            self.propose(slot, Proposer::Nobody, request, command);
         }
     }
 

@@ -13,8 +13,8 @@ use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 
 use crate::config::Slot;
-use crate::network::Who;
-use crate::world::{Global, Message, What, World};
+use crate::network::Proposer;
+use crate::world::{EventKind, Global, Message, World};
 
 /// Interval between requests of a malicious sandbox, in milliseconds.
 const LOOP: (u64, u64) = (20, 300);
@@ -35,9 +35,9 @@ impl World {
         if self.healed.is_some() || self.now >= until {
             return;
         }
-        let pause = self.dice.range(LOOP.0, LOOP.1);
-        self.after(pause, What::Global(Global::Nag { reader, until }));
-        let index = self.dice.below(self.ids.len());
+        let pause = self.rng.range(LOOP.0, LOOP.1);
+        self.after(pause, EventKind::Global(Global::Nag { reader, until }));
+        let index = self.rng.below(self.ids.len());
         self.report(reader, index);
     }
 
@@ -45,21 +45,21 @@ impl World {
     pub(crate) fn report(&mut self, reader: usize, index: usize) {
         let credential = self.ids[index].clone();
         let seen = self.readers[reader].generation(&credential);
-        let generation = match self.dice.below(8) {
+        let generation = match self.rng.below(8) {
             0 => Generation(seen.0.saturating_sub(1)),
             1 => seen.next(),
             _ => seen,
         };
-        let twice = self.dice.chance(self.config.doubled);
+        let twice = self.rng.chance(self.config.doubled);
         for _ in 0..=u8::from(twice) {
-            let slot = self.dice.below(self.replicas.len());
-            let delay = match self.dice.chance(50) {
-                true => self.dice.range(1_000, 20_000),
-                false => self.dice.range(1, 20),
+            let slot = self.rng.below(self.replicas.len());
+            let delay = match self.rng.chance(50) {
+                true => self.rng.range(1_000, 20_000),
+                false => self.rng.range(1, 20),
             };
             let credential = credential.clone();
             let message = Message::Report(credential, generation);
-            self.after(delay, What::Message(slot, message));
+            self.after(delay, EventKind::Message(slot, message));
         }
     }
 
@@ -103,13 +103,13 @@ impl World {
     }
 
     fn ask_early(&mut self, slot: Slot, id: &CredentialId, generation: Generation, early: Early) {
-        let request = RequestId(self.dice.id());
+        let request = RequestId(self.rng.id());
         let command = Command::MintEarly(MintEarly {
             credential: id.clone(),
             generation,
             early,
         });
-        self.propose(slot, Who::Nobody, request, command);
+        self.propose(slot, Proposer::Nobody, request, command);
     }
 
     fn cluster_time(&self, slot: Slot) -> UnixMs {

@@ -9,13 +9,13 @@ use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::revocation::{End, Revocation, RevocationId, Stage, TRIES_MAX, Target};
 use evermint_core::state::State;
 use evermint_protocol::owner::Now;
-use evermint_protocol::revoker::{Action, Event, Facts, RevokeTask, Revoker};
+use evermint_protocol::revoker::{Action, Event, RevocationFacts, RevokeTask, Revoker};
 
 use crate::config::Slot;
 use crate::issuer::RefreshToken;
-use crate::network::Who;
+use crate::network::Proposer;
 use crate::shell::failure;
-use crate::world::{Global, Local, What, World};
+use crate::world::{EventKind, Global, Local, World};
 
 /// The state machine of one revocation in one process.
 pub(crate) struct RevokeShell {
@@ -39,16 +39,16 @@ pub(crate) enum Revoking {
     Wake(u64),
     /// The connection is open: send the request.
     Connected(u64),
-    Fence(u64),
+    Deadline(u64),
     /// The issuer's response.
     Reply(u64, Result<(), Failure>),
 }
 
 /// A revocation request on its way.
 #[derive(Clone, Debug)]
-pub(crate) struct Word {
+pub(crate) struct RevokeRequest {
     slot: Slot,
-    life: u64,
+    incarnation: u64,
     number: u64,
     tries: u32,
     revocation: Arc<Revocation>,
@@ -65,7 +65,7 @@ impl World {
                 }
             }
             Revoking::Connected(number) => self.revoke_connected(slot, id, number),
-            Revoking::Fence(number) => self.revoke_fence(slot, id, number),
+            Revoking::Deadline(number) => self.check_revoke_deadline(slot, id, number),
             Revoking::Reply(number, result) => self.revoke_reply(slot, id, number, result),
         }
     }
@@ -77,7 +77,7 @@ impl World {
         let Some(me) = replica.me() else {
             return;
         };
-        let facts = Facts::of(&replica.state, id, me);
+        let facts = RevocationFacts::of(&replica.state, id, me);
         let clocks = replica.hardware.read(self.now);
         let now = Now {
             clocks,
@@ -105,11 +105,11 @@ impl World {
     fn revoke_act(&mut self, slot: Slot, id: &RevocationId, action: Action) {
         match action {
             Action::Propose(command) => {
-                let request = RequestId(self.dice.id());
-                self.propose(slot, Who::Revoker(id.clone()), request, *command);
+                let request = RequestId(self.rng.id());
+                self.propose(slot, Proposer::Revoker(id.clone()), request, *command);
             }
             Action::Revoke(task) => {
-                let number = self.dice.roll();
+                let number = self.rng.roll();
                 if let Some(shell) = self.replicas[slot].revokers.get_mut(id) {
                     shell.running = Some(Running {
                         number,
@@ -117,10 +117,10 @@ impl World {
                         sent: false,
                     });
                 }
-                let latency = self.dice.range(1, 30);
+                let latency = self.rng.range(1, 30);
                 let connected = Revoking::Connected(number);
                 self.later(slot, latency, Local::Revoking(id.clone(), connected));
-                self.revoke_fence(slot, id, number);
+                self.check_revoke_deadline(slot, id, number);
             }
             Action::WakeAt(mono) => {
                 let now = self.now;
@@ -144,7 +144,7 @@ impl World {
     fn revoke_connected(&mut self, slot: Slot, id: &RevocationId, number: u64) {
         let clocks = self.replicas[slot].hardware.read(self.now);
         let down = self.issuer.down_until > self.now;
-        let life = self.replicas[slot].life;
+        let incarnation = self.replicas[slot].incarnation;
         let Some(run) = self.running_try(slot, id, number) else {
             return;
         };
@@ -155,82 +155,85 @@ impl World {
         run.sent = true;
         self.note(|| format!("replica {slot} revokes {id:?}, try {}", task.tries));
         self.check_word(id, &task);
-        let word = Word {
+        let revoke = RevokeRequest {
             slot,
-            life,
+            incarnation,
             number,
             tries: task.tries,
             revocation: task.revocation,
         };
         let latency = self.latency();
-        self.after(latency, What::Global(Global::Revoke(word)));
+        self.after(latency, EventKind::Global(Global::Revoke(revoke)));
     }
 
     /// The issuer receives the request.
-    pub(crate) fn hear(&mut self, word: Word) {
+    pub(crate) fn receive_revoke(&mut self, revoke: RevokeRequest) {
         let wrong =
-            |world: &mut Self, permille| world.healed.is_none() && world.dice.chance(permille);
+            |world: &mut Self, permille| world.healed.is_none() && world.rng.chance(permille);
         if wrong(self, self.config.hung) {
             return;
         }
         let result = if wrong(self, self.config.failed) {
             Err(failure(FailureClass::Transient))
         } else {
-            self.revoke_at_issuer(&word);
+            self.revoke_at_issuer(&revoke);
             if wrong(self, self.config.unheard) {
                 self.coverage.note("revocations whose answer was lost");
                 return;
             }
             Ok(())
         };
-        let Word {
-            slot, life, number, ..
-        } = word;
+        let RevokeRequest {
+            slot,
+            incarnation,
+            number,
+            ..
+        } = revoke;
         let latency = self.latency();
-        let id = word.revocation.id.clone();
+        let id = revoke.revocation.id.clone();
         let reply = Local::Revoking(id, Revoking::Reply(number, result));
-        self.after(latency, What::Local(slot, life, reply));
+        self.after(latency, EventKind::Local(slot, incarnation, reply));
     }
 
-    fn revoke_at_issuer(&mut self, word: &Word) {
-        let Some(work) = word.revocation.work() else {
+    fn revoke_at_issuer(&mut self, revoke: &RevokeRequest) {
+        let Some(work) = revoke.revocation.work() else {
             return;
         };
         let state = self.consensus.state();
         let credentials = state.credentials.values();
         let live: Vec<_> = credentials.filter_map(|c| c.value.as_ref()).collect();
-        let token_lives = work.tokens.iter().any(|token| {
+        let token_is_valid = work.tokens.iter().any(|token| {
             let mut outputs = live.iter().flat_map(|value| value.outputs.values());
             outputs.any(|output| output == token)
         });
         let material = work.material.get("refresh_token");
         let family = material
-            .filter(|_| word.revocation.target == Target::Grant)
+            .filter(|_| revoke.revocation.target == Target::Grant)
             .and_then(|sealed| RefreshToken::parse(&sealed.ciphertext))
             .map(|token| token.family);
         let mut refreshes = state
             .credentials
             .values()
             .filter_map(|c| c.refresh.as_ref());
-        let grant_lives = family.is_some_and(|family| {
+        let grant_is_valid = family.is_some_and(|family| {
             refreshes.any(|refresh| {
                 let token = refresh.material.get("refresh_token");
                 let token = token.and_then(|sealed| RefreshToken::parse(&sealed.ciphertext));
                 token.is_some_and(|token| token.family == family)
             })
         });
-        if token_lives || grant_lives {
-            let what = format!("{:?} revokes a value that is in use", word.revocation.id);
+        if token_is_valid || grant_is_valid {
+            let what = format!("{:?} revokes a value that is in use", revoke.revocation.id);
             return self.broken("revocation", what);
         }
         if let Some(chain) = family.and_then(|family| self.issuer.chains.get_mut(&family)) {
             chain.revoked = true;
         }
-        let told = (word.revocation.id.clone(), word.tries);
+        let told = (revoke.revocation.id.clone(), revoke.tries);
         self.issuer.told.insert(told);
     }
 
-    fn revoke_fence(&mut self, slot: Slot, id: &RevocationId, number: u64) {
+    fn check_revoke_deadline(&mut self, slot: Slot, id: &RevocationId, number: u64) {
         let now = self.now;
         let hardware = self.replicas[slot].hardware.clone();
         let clocks = hardware.read(now);
@@ -247,8 +250,8 @@ impl World {
             self.revoke_reply(slot, id, number, Err(failure(class)));
         } else {
             let delay = hardware.when(clocks.mono + deadline.remaining(clocks), now) - now;
-            let fence = Local::Revoking(id.clone(), Revoking::Fence(number));
-            self.later(slot, delay, fence);
+            let check_deadline = Local::Revoking(id.clone(), Revoking::Deadline(number));
+            self.later(slot, delay, check_deadline);
         }
     }
 

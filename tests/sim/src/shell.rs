@@ -14,9 +14,9 @@ use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, MintTask, No
 use crate::config::{Slot, Step};
 use crate::issuer::{Fate, RefreshToken, Request, Verdict};
 use crate::mutant::Mutant;
-use crate::network::Who;
+use crate::network::Proposer;
 use crate::operators::further_outputs;
-use crate::world::{Global, Local, What, World};
+use crate::world::{EventKind, Global, Local, World};
 
 /// How long an issuer may go on with the request of a closed connection, in milliseconds.
 const UNNOTICED: u64 = 1_000;
@@ -98,7 +98,7 @@ impl World {
 
     /// Passes an event to the state machine, and performs its actions.
     pub(crate) fn step(&mut self, slot: Slot, id: &CredentialId, event: Event) {
-        let fresh = TicketId(self.dice.id());
+        let fresh = TicketId(self.rng.id());
         let replica = &mut self.replicas[slot];
         let Some(me) = replica.me() else {
             return;
@@ -125,7 +125,7 @@ impl World {
         match (shell.owner.needs_admission(), shell.turn) {
             (false, _) => shell.turn = Turn::None,
             (true, Turn::None) => {
-                let number = self.dice.roll();
+                let number = self.rng.roll();
                 shell.turn = Turn::Waiting(number);
                 queued = Some(number);
             }
@@ -138,8 +138,8 @@ impl World {
             self.act(slot, id, action);
         }
         if let Some(number) = queued {
-            let latency = match self.healed.is_none() && self.dice.chance(100) {
-                true => self.dice.range(5, 1_000),
+            let latency = match self.healed.is_none() && self.rng.chance(100) {
+                true => self.rng.range(5, 1_000),
                 false => 0,
             };
             self.later(slot, latency, Local::Admitted(id.clone(), number));
@@ -172,8 +172,8 @@ impl World {
                 if let Command::GrantTicket(GrantTicket { ticket, .. }) = &command {
                     self.asked.entry(*ticket).or_insert(self.now);
                 }
-                let request = RequestId(self.dice.id());
-                self.propose(slot, Who::Owner(id.clone()), request, command);
+                let request = RequestId(self.rng.id());
+                self.propose(slot, Proposer::Owner(id.clone()), request, command);
                 step.into_iter()
                     .for_each(|step| self.reach_step(slot, step));
             }
@@ -186,9 +186,9 @@ impl World {
                 if !good {
                     self.coverage.note("journal writes that failed");
                 }
-                let latency = match self.dice.chance(50) {
-                    true => self.dice.range(100, 1_000),
-                    false => self.dice.range(1, 10),
+                let latency = match self.rng.chance(50) {
+                    true => self.rng.range(100, 1_000),
+                    false => self.rng.range(1, 10),
                 };
                 self.replicas[slot].writes.push(entry.clone());
                 self.later(slot, latency, Local::Written(entry, good));
@@ -201,7 +201,7 @@ impl World {
                 }
             }
             Action::Mint(task) => {
-                let number = self.dice.roll();
+                let number = self.rng.roll();
                 if let Some(shell) = self.replicas[slot].shells.get_mut(id) {
                     shell.mint = Some(Running {
                         number,
@@ -209,7 +209,7 @@ impl World {
                         request: None,
                     });
                 }
-                let latency = self.dice.range(1, 30);
+                let latency = self.rng.range(1, 30);
                 self.later(slot, latency, Local::Connected(id.clone(), number));
                 self.reach_step(slot, Step::Announced);
             }
@@ -244,7 +244,7 @@ impl World {
         replica.writes.retain(|e| *e != entry);
         let id = entry.credential.clone();
         // A failed write may still be on the disk.
-        if good || self.dice.chance(500) {
+        if good || self.rng.chance(500) {
             self.write(slot, entry);
         }
         let result = if good { Ok(()) } else { Err(JournalFailed) };
@@ -327,31 +327,31 @@ impl World {
         if let Some(mint) = self.running(slot, id, number) {
             mint.request = Some(request_number);
         }
-        self.fence(slot, id, number);
+        self.check_deadline(slot, id, number);
         let latency = self.latency();
         self.after(
             latency,
-            What::Global(Global::Handle(request_number, number)),
+            EventKind::Global(Global::Handle(request_number, number)),
         );
         self.reach_step(slot, Step::Sent);
     }
 
     /// Returns a random delay of the issuer or the network.
     pub(crate) fn latency(&mut self) -> u64 {
-        match self.healed.is_some() || self.dice.chance(800) {
-            true => self.dice.range(5, 60),
-            false => self.dice.range(5, self.config.slowest),
+        match self.healed.is_some() || self.rng.chance(800) {
+            true => self.rng.range(5, 60),
+            false => self.rng.range(5, self.config.slowest),
         }
     }
 
     /// The issuer handles a request, perhaps without noticing that the connection is closed.
     pub(crate) fn handle_request(&mut self, request: usize, number: u64) {
         let wrong =
-            |world: &mut Self, permille| world.healed.is_none() && world.dice.chance(permille);
+            |world: &mut Self, permille| world.healed.is_none() && world.rng.chance(permille);
         let Request {
             open, closed_at, ..
         } = self.issuer.requests[request];
-        let unnoticed = self.now < closed_at + UNNOTICED && self.dice.chance(500);
+        let unnoticed = self.now < closed_at + UNNOTICED && self.rng.chance(500);
         if wrong(self, self.config.hung) || !(open || unnoticed) {
             self.coverage.note("requests that the issuer never handled");
             return;
@@ -385,7 +385,7 @@ impl World {
         };
         let latency = self.latency();
         let deliver = Global::Deliver(request, number, result);
-        self.after(latency, What::Global(deliver));
+        self.after(latency, EventKind::Global(deliver));
     }
 
     fn mint_result(
@@ -407,7 +407,7 @@ impl World {
                 .chain(further)
                 .map(|key| (key, output.clone()))
                 .collect(),
-            lifetime_ms: (!self.dice.chance(100)).then_some(grant.lifetime),
+            lifetime_ms: (!self.rng.chance(100)).then_some(grant.lifetime),
             new_material: material.into_iter().collect(),
             material_lifetimes_ms: Default::default(),
         }
@@ -430,9 +430,9 @@ impl World {
             return self.issuer.close(request, self.now);
         }
         self.issuer.requests[request].open = false;
-        let life = self.replicas[slot].life;
+        let incarnation = self.replicas[slot].incarnation;
         let reply = Local::Reply(credential, number, result);
-        self.after(0, What::Local(slot, life, reply));
+        self.after(0, EventKind::Local(slot, incarnation, reply));
     }
 
     /// The process reads the response.
@@ -468,7 +468,7 @@ impl World {
     }
 
     /// Checks the deadline of a running mint. It may be later than planned if a wall clock was set back.
-    pub(crate) fn fence(&mut self, slot: Slot, id: &CredentialId, number: u64) {
+    pub(crate) fn check_deadline(&mut self, slot: Slot, id: &CredentialId, number: u64) {
         let now = self.now;
         let hardware = self.replicas[slot].hardware.clone();
         let clocks = hardware.read(now);
@@ -485,7 +485,7 @@ impl World {
             self.end_without_answer(slot, id);
         } else {
             let delay = hardware.when(clocks.mono + remaining, now) - now;
-            self.later(slot, delay, Local::Fence(id.clone(), number));
+            self.later(slot, delay, Local::Deadline(id.clone(), number));
         }
     }
 
@@ -530,7 +530,7 @@ impl World {
         replica.shells.remove(id);
         replica
             .outgoing
-            .retain(|_, o| !matches!(&o.who, Who::Owner(owner) if owner == id));
+            .retain(|_, o| !matches!(&o.proposer, Proposer::Owner(owner) if owner == id));
         let writing: Vec<TicketId> = replica.writes.iter().map(|e| e.ticket).collect();
         let tickets: Vec<TicketId> = (self.issuer.requests.iter())
             .filter(|r| r.credential == *id && !writing.contains(&r.ticket))
@@ -538,7 +538,7 @@ impl World {
             .collect();
         for rotation in self.issuer.rotations.values_mut() {
             if rotation.fate == Fate::Delivered(slot) && tickets.contains(&rotation.ticket) {
-                rotation.fate = Fate::Lost("its actor died between answer and journal");
+                rotation.fate = Fate::Lost("its actor crashed between answer and journal");
             }
         }
         self.later(slot, 100, Local::Reborn(id.clone()));
@@ -548,7 +548,7 @@ impl World {
     pub(crate) fn reach_step(&mut self, slot: Slot, step: Step) {
         if let Some(at) = self.traps.iter().position(|(s, _)| *s == step) {
             let (_, fault) = self.traps.remove(at);
-            self.after(0, What::Global(Global::Fault(fault.aimed_at(slot))));
+            self.after(0, EventKind::Global(Global::Fault(fault.aimed_at(slot))));
         }
     }
 

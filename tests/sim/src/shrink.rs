@@ -21,7 +21,7 @@ pub fn shrink(config: Config, mutant: Option<Mutant>, broken: Broken) -> Failure
     };
     // Remove faults after the failure.
     let end = best.broken.at;
-    best.change(|c| c.horizon = c.horizon.min(end + 1));
+    best.change(|c| c.duration = c.duration.min(end + 1));
     best.change(|c| {
         let of_others = |f: &Fault| matches!(f, Fault::Detach { sandbox, .. } if *sandbox > 0);
         c.schedule.retain(|(_, fault)| !of_others(fault));

@@ -15,7 +15,6 @@ use evermint_protocol::owner::Identity;
 
 use crate::config::{Config, Fault, Slot, Step};
 use crate::consensus::Consensus;
-use crate::dice::Dice;
 use crate::hardware::Time;
 use crate::issuer::{Family, Issuer};
 use crate::mutant::Mutant;
@@ -25,18 +24,19 @@ use crate::readers::{Client, Reader, Served};
 use crate::replica::Replica;
 use crate::report::{Broken, Coverage, Passed};
 use crate::reports::LastEarly;
-use crate::revoking::{Revoking, Word};
+use crate::revoking::{RevokeRequest, Revoking};
+use crate::rng::SeededRng;
 
 /// The state of a run.
 pub struct World {
     pub(crate) config: Config,
     pub(crate) mutant: Option<Mutant>,
-    pub(crate) dice: Dice,
+    pub(crate) rng: SeededRng,
     /// Decides whether operators also revoke.
-    pub(crate) whim: Dice,
+    pub(crate) whim: SeededRng,
     pub(crate) now: Time,
     queue: BinaryHeap<Reverse<(Time, u64)>>,
-    waiting: BTreeMap<u64, What>,
+    waiting: BTreeMap<u64, EventKind>,
     next_event: u64,
     pub(crate) replicas: Vec<Replica>,
     pub(crate) consensus: Consensus,
@@ -95,9 +95,8 @@ pub(crate) struct Healed {
     pub(crate) newest: BTreeMap<CredentialId, Position>,
 }
 
-/// An event.
 #[derive(Clone, Debug)]
-pub(crate) enum What {
+pub(crate) enum EventKind {
     /// A message arrives.
     Message(Slot, Message),
     /// A local event of one process; ignored after a restart.
@@ -120,7 +119,7 @@ pub(crate) enum Message {
     },
     Beat {
         from: Slot,
-        life: u64,
+        incarnation: u64,
         me: Option<Identity>,
         as_of: MonoMs,
         wall: UnixMs,
@@ -129,7 +128,7 @@ pub(crate) enum Message {
     },
     /// The log was committed up to this position at `as_of` of the replica's own clock.
     Confirmed {
-        life: u64,
+        incarnation: u64,
         as_of: MonoMs,
         upto: usize,
         /// The cluster time of the leader.
@@ -163,7 +162,7 @@ pub(crate) enum Local {
     Written(JournalEntry, bool),
     /// The connection of a mint is open: send the request.
     Connected(CredentialId, u64),
-    Fence(CredentialId, u64),
+    Deadline(CredentialId, u64),
     /// The response to this request has arrived in the kernel's buffer.
     Reply(CredentialId, u64, Result<SealedMint, Failure>),
     /// The proposer repeats a proposal.
@@ -196,7 +195,7 @@ pub(crate) enum Global {
     /// The issuer's response arrives at the machine.
     Deliver(usize, u64, Result<SealedMint, Failure>),
     /// The issuer receives a revocation request.
-    Revoke(Word),
+    Revoke(RevokeRequest),
     Read(usize),
     RequestTokens(usize),
     Tokens {
@@ -225,8 +224,8 @@ pub(crate) enum Global {
 impl World {
     /// Creates the world of `config`.
     pub fn new(config: Config, mutant: Option<Mutant>) -> Self {
-        let dice = Dice::new(config.seed, 3);
-        let whim = Dice::new(config.seed, 4);
+        let rng = SeededRng::new(config.seed, 3);
+        let whim = SeededRng::new(config.seed, 4);
         let mut world = Self {
             replicas: Vec::new(),
             consensus: Consensus::default(),
@@ -260,20 +259,20 @@ impl World {
             next_event: 0,
             config,
             mutant,
-            dice,
+            rng,
             whim,
         };
         world.found();
         for (at, fault) in world.config.schedule.clone() {
-            world.after(at, What::Global(Global::Fault(fault)));
+            world.after(at, EventKind::Global(Global::Fault(fault)));
         }
-        world.after(world.config.horizon, What::Global(Global::HealAll));
-        world.after(200, What::Global(Global::Election));
+        world.after(world.config.duration, EventKind::Global(Global::HealAll));
+        world.after(200, EventKind::Global(Global::Election));
         for reader in 0..world.config.sandboxes {
-            world.after(500, What::Global(Global::Read(reader)));
+            world.after(500, EventKind::Global(Global::Read(reader)));
         }
         for client in 0..world.clients.len() {
-            world.after(500, What::Global(Global::RequestTokens(client)));
+            world.after(500, EventKind::Global(Global::RequestTokens(client)));
         }
         world
     }
@@ -315,27 +314,29 @@ impl World {
         })
     }
 
-    fn stir(&mut self, word: u64) {
-        self.hash = (self.hash.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    fn stir(&mut self, revoke: u64) {
+        self.hash = (self.hash.rotate_left(5) ^ revoke).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     }
 
-    fn happen(&mut self, what: What) {
+    fn happen(&mut self, what: EventKind) {
         match what {
-            What::Message(slot, _) | What::Local(slot, ..) if self.replicas[slot].paused => {
+            EventKind::Message(slot, _) | EventKind::Local(slot, ..)
+                if self.replicas[slot].paused =>
+            {
                 self.replicas[slot].deferred.push(what);
             }
-            What::Message(slot, message) => {
+            EventKind::Message(slot, message) => {
                 if self.replicas[slot].up {
                     self.stir(slot as u64);
                     self.receive(slot, message);
                 }
             }
-            What::Local(slot, life, local) => {
-                if self.replicas[slot].up && self.replicas[slot].life == life {
+            EventKind::Local(slot, incarnation, local) => {
+                if self.replicas[slot].up && self.replicas[slot].incarnation == incarnation {
                     self.local(slot, local);
                 }
             }
-            What::Global(global) => self.global(global),
+            EventKind::Global(global) => self.global(global),
         }
     }
 
@@ -348,7 +349,7 @@ impl World {
             Global::Election => self.consider_election(),
             Global::Handle(request, mint) => self.handle_request(request, mint),
             Global::Deliver(request, mint, result) => self.deliver_answer(request, mint, result),
-            Global::Revoke(word) => self.hear(word),
+            Global::Revoke(revoke) => self.receive_revoke(revoke),
             Global::Read(reader) => self.read(reader),
             Global::RequestTokens(client) => self.request_tokens(client),
             Global::Tokens {
@@ -370,7 +371,7 @@ impl World {
     }
 
     /// Schedules an event `delay` from now, after all others for that time.
-    pub(crate) fn after(&mut self, delay: u64, what: What) {
+    pub(crate) fn after(&mut self, delay: u64, what: EventKind) {
         self.next_event += 1;
         self.queue
             .push(Reverse((self.now + delay, self.next_event)));
@@ -379,8 +380,8 @@ impl World {
 
     /// Schedules a local event of the process in `slot`.
     pub(crate) fn later(&mut self, slot: Slot, delay: u64, local: Local) {
-        let life = self.replicas[slot].life;
-        self.after(delay, What::Local(slot, life, local));
+        let incarnation = self.replicas[slot].incarnation;
+        self.after(delay, EventKind::Local(slot, incarnation, local));
     }
 
     /// Records a violation. Only the first one counts.
@@ -407,6 +408,6 @@ impl World {
 
     /// Returns a new session id.
     pub(crate) fn session(&mut self) -> SessionId {
-        SessionId(self.dice.id())
+        SessionId(self.rng.id())
     }
 }

@@ -36,7 +36,7 @@ fn a_leader_whose_wall_clock_jumps_moves_the_cluster_clock_only_with_a_majority(
         for (replicas, set) in [(3, 1), (5, 2)] {
             let mut config = quiet(seed, replicas, set);
             let steps = [HOUR, -3 * HOUR, 5 * HOUR, -2_000, 10_000];
-            let times = (0..config.horizon / 5_000).map(|n| 5_000 * (n + 1) - 1);
+            let times = (0..config.duration / 5_000).map(|n| 5_000 * (n + 1) - 1);
             config.schedule = times
                 .zip(steps.into_iter().cycle())
                 .map(|(at, by)| {
@@ -62,7 +62,7 @@ fn a_cluster_clock_that_all_wall_clocks_pushed_ahead_is_corrected_and_lifetimes_
     ];
     for seed in 0..20 {
         let mut config = quiet(seed, 3, 3);
-        config.horizon = 240_000;
+        config.duration = 240_000;
         let each = |at, fault: fn(usize) -> Fault| (0..3).map(move |slot| (at, fault(slot)));
         let ahead = |slot| Fault::StepWall { slot, by: 2 * HOUR };
         let back = |slot| Fault::StepWall {

@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use crate::body::Body;
 use crate::error_response::json_response;
 use crate::local::{MetadataRequest, same};
-use crate::metadata::{Problem, Provider, ends_at, shown};
+use crate::metadata::{MetadataProblem, ProviderCredentials, ends_at, shown};
 
 pub(crate) const PATH: &str = "/aws/credentials";
 
 /// Returns a session of three values, or a key pair.
 pub(crate) fn serve(
-    provider: Result<Provider<'_>, Problem>,
+    provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
     key: &str,
 ) -> Response<Body> {
@@ -24,11 +24,13 @@ pub(crate) fn serve(
     answered.map_or_else(
         |problem| {
             let (status, code) = match problem {
-                Problem::Unauthorized => (StatusCode::UNAUTHORIZED, "AccessDenied"),
-                Problem::NotReady | Problem::NoValue(..) => {
+                MetadataProblem::Unauthorized => (StatusCode::UNAUTHORIZED, "AccessDenied"),
+                MetadataProblem::NotReady | MetadataProblem::NoValue(..) => {
                     (StatusCode::SERVICE_UNAVAILABLE, "Unavailable")
                 }
-                Problem::None | Problem::Several => (StatusCode::NOT_FOUND, "NotFound"),
+                MetadataProblem::None | MetadataProblem::Several => {
+                    (StatusCode::NOT_FOUND, "NotFound")
+                }
             };
             json_response(
                 status,
@@ -39,7 +41,7 @@ pub(crate) fn serve(
     )
 }
 
-fn session(provider: &Provider<'_>) -> Result<Value, Problem> {
+fn session(provider: &ProviderCredentials<'_>) -> Result<Value, MetadataProblem> {
     let value = |end: &str| provider.value(|name| name.ends_with(end));
     let (id, token) = value("ACCESS_KEY_ID")?;
     let (secret, _) = value("SECRET_ACCESS_KEY")?;

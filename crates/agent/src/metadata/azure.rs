@@ -7,14 +7,14 @@ use serde_json::{Value, json};
 use crate::body::Body;
 use crate::error_response::json_response;
 use crate::local::{MetadataRequest, same};
-use crate::metadata::{Problem, Provider, ends_at, shown};
+use crate::metadata::{MetadataProblem, ProviderCredentials, ends_at, shown};
 
 pub(crate) const PATH: &str = "/azure/token";
 
 /// Returns the provider's token. The requested resource has no effect: it is fixed when the token is
 /// minted.
 pub(crate) fn serve(
-    provider: Result<Provider<'_>, Problem>,
+    provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
     key: &str,
 ) -> Response<Body> {
@@ -24,9 +24,11 @@ pub(crate) fn serve(
     answered.map_or_else(
         |problem| {
             let status = match problem {
-                Problem::Unauthorized => StatusCode::UNAUTHORIZED,
-                Problem::NotReady | Problem::NoValue(..) => StatusCode::SERVICE_UNAVAILABLE,
-                Problem::None | Problem::Several => StatusCode::NOT_FOUND,
+                MetadataProblem::Unauthorized => StatusCode::UNAUTHORIZED,
+                MetadataProblem::NotReady | MetadataProblem::NoValue(..) => {
+                    StatusCode::SERVICE_UNAVAILABLE
+                }
+                MetadataProblem::None | MetadataProblem::Several => StatusCode::NOT_FOUND,
             };
             let body = json!({"statusCode": status.as_u16(), "message": problem.to_string()});
             json_response(status, &body)
@@ -35,7 +37,10 @@ pub(crate) fn serve(
     )
 }
 
-fn token(provider: &Provider<'_>, request: &MetadataRequest<'_>) -> Result<Value, Problem> {
+fn token(
+    provider: &ProviderCredentials<'_>,
+    request: &MetadataRequest<'_>,
+) -> Result<Value, MetadataProblem> {
     let (value, token) = provider.value(|name| name.contains("TOKEN"))?;
     Ok(json!({
         "access_token": shown(provider.name, value)?,

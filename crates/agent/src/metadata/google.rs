@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::body::Body;
 use crate::error_response::{json_response, text};
 use crate::local::MetadataRequest;
-use crate::metadata::{Problem, Provider, remaining_lifetime, shown};
+use crate::metadata::{MetadataProblem, ProviderCredentials, remaining_lifetime, shown};
 
 /// A header that requests and responses must have.
 const FLAVOR: (HeaderName, HeaderValue) = (
@@ -29,7 +29,7 @@ pub(crate) fn is_path(path: &str) -> bool {
 }
 
 pub(crate) fn serve(
-    provider: Result<Provider<'_>, Problem>,
+    provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
 ) -> Response<Body> {
     let mut response = answer(provider, request);
@@ -39,7 +39,7 @@ pub(crate) fn serve(
 }
 
 fn answer(
-    provider: Result<Provider<'_>, Problem>,
+    provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
 ) -> Response<Body> {
     // SDKs detect the metadata server with these requests.
@@ -74,11 +74,14 @@ fn answer(
 }
 
 struct MetadataServer<'a> {
-    provider: Provider<'a>,
+    provider: ProviderCredentials<'a>,
 }
 
 impl MetadataServer<'_> {
-    fn answer(&self, request: &MetadataRequest<'_>) -> Result<Option<Response<Body>>, Problem> {
+    fn answer(
+        &self,
+        request: &MetadataRequest<'_>,
+    ) -> Result<Option<Response<Body>>, MetadataProblem> {
         let rest = request
             .path
             .strip_prefix("/computeMetadata/v1/")
@@ -133,7 +136,7 @@ impl MetadataServer<'_> {
         json!({"aliases": ["default"], "email": self.email(), "scopes": [SCOPE]})
     }
 
-    fn token(&self) -> Result<Response<Body>, Problem> {
+    fn token(&self) -> Result<Response<Body>, MetadataProblem> {
         let (value, token) = self.provider.value(|name| !is_identity(name))?;
         let body = json!({
             "access_token": shown(self.provider.name, value)?,
@@ -145,7 +148,7 @@ impl MetadataServer<'_> {
 
     /// The provider's identity token, if it has one. The requested audience has no effect: it is fixed
     /// when the token is minted.
-    fn identity(&self) -> Result<Option<Response<Body>>, Problem> {
+    fn identity(&self) -> Result<Option<Response<Body>>, MetadataProblem> {
         let credentials = &self.provider.credentials;
         let mut variables = credentials.iter().flat_map(|c| c.variables());
         if !variables.any(|variable| is_identity(variable.key.as_str())) {

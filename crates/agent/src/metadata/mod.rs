@@ -20,7 +20,7 @@ const DEFAULT_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// Why an endpoint cannot serve a credential.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Problem {
+pub(crate) enum MetadataProblem {
     #[error("the request does not contain the key of this endpoint")]
     Unauthorized,
     #[error("no gateway has sent this sandbox's bundle yet")]
@@ -33,7 +33,7 @@ pub(crate) enum Problem {
     NoValue(String, String),
 }
 
-impl Problem {
+impl MetadataProblem {
     /// Whether a retry may succeed.
     pub(crate) fn is_temporary(&self) -> bool {
         matches!(self, Self::NotReady | Self::NoValue(..))
@@ -42,7 +42,7 @@ impl Problem {
 
 /// The credentials of one attached provider, ordered by key.
 #[derive(Clone, Debug)]
-pub(crate) struct Provider<'a> {
+pub(crate) struct ProviderCredentials<'a> {
     pub(crate) name: &'a str,
     /// Variables that are not secret.
     pub(crate) plain: Vec<&'a PlainVariable>,
@@ -53,11 +53,11 @@ pub(crate) struct Provider<'a> {
 pub(crate) fn provider<'a>(
     snapshot: &'a Snapshot,
     metadata: &Metadata,
-) -> Result<Provider<'a>, Problem> {
+) -> Result<ProviderCredentials<'a>, MetadataProblem> {
     if !snapshot.is_ready() {
-        return Err(Problem::NotReady);
+        return Err(MetadataProblem::NotReady);
     }
-    let of = |name: &'a str| Provider {
+    let of = |name: &'a str| ProviderCredentials {
         name,
         plain: snapshot
             .plain()
@@ -71,19 +71,19 @@ pub(crate) fn provider<'a>(
     };
     let mut names: Vec<&str> = snapshot.credentials().map(Credential::provider).collect();
     names.dedup();
-    let wanted = |provider: &Provider<'_>| match &metadata.provider {
+    let wanted = |provider: &ProviderCredentials<'_>| match &metadata.provider {
         Some(name) => provider.name == name,
         None => provider.fits(metadata.cloud),
     };
     let mut found = names.into_iter().map(of).filter(wanted);
     match (found.next(), found.next()) {
-        (None, _) => Err(Problem::None),
+        (None, _) => Err(MetadataProblem::None),
         (Some(provider), None) => Ok(provider),
-        (Some(_), Some(_)) => Err(Problem::Several),
+        (Some(_), Some(_)) => Err(MetadataProblem::Several),
     }
 }
 
-impl<'a> Provider<'a> {
+impl<'a> ProviderCredentials<'a> {
     /// Whether the names of the provider's variables contain a word of the cloud.
     fn fits(&self, cloud: Cloud) -> bool {
         let words: &[&str] = match cloud {
@@ -103,7 +103,7 @@ impl<'a> Provider<'a> {
     pub(crate) fn value(
         &self,
         fits: impl Fn(&str) -> bool,
-    ) -> Result<(&'a Secret, Token<'a>), Problem> {
+    ) -> Result<(&'a Secret, Token<'a>), MetadataProblem> {
         let mut why = "it has no such value".to_owned();
         for credential in &self.credentials {
             let token = credential.token();
@@ -114,7 +114,7 @@ impl<'a> Provider<'a> {
                 why = unusable.to_string();
             }
         }
-        Err(Problem::NoValue(self.name.to_owned(), why))
+        Err(MetadataProblem::NoValue(self.name.to_owned(), why))
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn ends_at(token: Token<'_>) -> u64 {
     (now + remaining_lifetime(token)).as_secs()
 }
 
-pub(crate) fn shown<'a>(name: &str, secret: &'a Secret) -> Result<&'a str, Problem> {
-    let none = || Problem::NoValue(name.to_owned(), "it is not text".to_owned());
+pub(crate) fn shown<'a>(name: &str, secret: &'a Secret) -> Result<&'a str, MetadataProblem> {
+    let none = || MetadataProblem::NoValue(name.to_owned(), "it is not text".to_owned());
     secret.expose_str().ok_or_else(none)
 }

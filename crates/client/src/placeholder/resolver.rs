@@ -77,7 +77,7 @@ pub struct Resolver<'a> {
 
 /// A place in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Place<'a> {
+pub(super) enum RequestPart<'a> {
     /// The value of the header of this name.
     Header(&'a str),
     /// The value of the query parameter of this name.
@@ -116,8 +116,8 @@ impl<'a> Resolver<'a> {
     pub(super) fn whole(
         &self,
         text: &[u8],
-        place: Place<'_>,
-    ) -> Result<Option<Resolved>, ResolveError> {
+        place: RequestPart<'_>,
+    ) -> Result<Option<ResolvedValue>, ResolveError> {
         let text = std::str::from_utf8(text).ok();
         let form = text.and_then(Placeholder::parse);
         form.map(|form| self.resolve(form, place)).transpose()
@@ -127,8 +127,8 @@ impl<'a> Resolver<'a> {
     pub(super) fn within(
         &self,
         text: &[u8],
-        place: Place<'_>,
-        write: impl Fn(&Resolved, &mut Vec<u8>) -> Result<(), ResolveError>,
+        place: RequestPart<'_>,
+        write: impl Fn(&ResolvedValue, &mut Vec<u8>) -> Result<(), ResolveError>,
     ) -> Result<Vec<u8>, ResolveError> {
         let mut out = Vec::with_capacity(text.len());
         let mut rest = text;
@@ -143,14 +143,18 @@ impl<'a> Resolver<'a> {
     }
 
     /// The only function that decides whether a secret is released.
-    fn resolve(&self, form: Placeholder<'_>, place: Place<'_>) -> Result<Resolved, ResolveError> {
+    fn resolve(
+        &self,
+        form: Placeholder<'_>,
+        place: RequestPart<'_>,
+    ) -> Result<ResolvedValue, ResolveError> {
         let key = form.key();
         let unresolved = || ResolveError::Unresolved {
             key: key.to_owned(),
         };
         let value = match self.placeholders.match_bindings(key, &self.destination) {
             None => Secret::from(self.placeholders.plain(form).ok_or_else(unresolved)?),
-            Some(BindingMatch::Bound { body }) if body || place != Place::Body => {
+            Some(BindingMatch::Bound { body }) if body || place != RequestPart::Body => {
                 if !self.placeholders.belongs(key, place) {
                     return Err(ResolveError::WrongPlace {
                         key: key.to_owned(),
@@ -177,7 +181,7 @@ impl<'a> Resolver<'a> {
         if !is_line || has_raw_marker(value.expose()) {
             return Err(unresolved());
         }
-        Ok(Resolved {
+        Ok(ResolvedValue {
             key: key.to_owned(),
             value,
         })
@@ -185,12 +189,12 @@ impl<'a> Resolver<'a> {
 }
 
 /// A value and the name of its variable.
-pub(super) struct Resolved {
+pub(super) struct ResolvedValue {
     key: String,
     value: Secret,
 }
 
-impl Resolved {
+impl ResolvedValue {
     pub(super) fn bytes(&self) -> &[u8] {
         self.value.expose()
     }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use evermint_core::secret::Secret;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
 
-use super::resolver::{Place, ResolveError, Resolved, Resolver};
+use super::resolver::{RequestPart, ResolveError, ResolvedValue, Resolver};
 use super::syntax::{has_marker, has_raw_marker};
 
 /// Escapes everything but the unreserved characters
@@ -74,7 +74,7 @@ impl Resolver<'_> {
         }
         if let Some(query) = query {
             out.push(b'?');
-            self.pairs(query.as_bytes(), Place::Query, &mut out)?;
+            self.pairs(query.as_bytes(), RequestPart::Query, &mut out)?;
         }
         clean(out).map(Some)
     }
@@ -105,7 +105,7 @@ impl Resolver<'_> {
         let lead = equals.filter(|at| rest[..*at].iter().all(u8::is_ascii_alphabetic));
         let (lead, rest) = rest.split_at(lead.map_or(0, |at| at + 1));
         let resolved = self
-            .whole(rest, Place::Header(name))?
+            .whole(rest, RequestPart::Header(name))?
             .ok_or(ResolveError::Misplaced)?;
         let mut out = Vec::with_capacity(value.len());
         if !word.is_empty() {
@@ -140,14 +140,14 @@ impl Resolver<'_> {
         let out = match kind {
             Body::Form => {
                 let mut out = Vec::with_capacity(body.len());
-                self.pairs(body, |_| Place::Body, &mut out)?;
+                self.pairs(body, |_| RequestPart::Body, &mut out)?;
                 out
             }
-            Body::Text => self.within(body, Place::Body, |resolved, out| {
+            Body::Text => self.within(body, RequestPart::Body, |resolved, out| {
                 out.extend_from_slice(resolved.bytes());
                 Ok(())
             })?,
-            Body::Json => self.within(body, Place::Body, |resolved, out| {
+            Body::Json => self.within(body, RequestPart::Body, |resolved, out| {
                 let text = std::str::from_utf8(resolved.bytes()).map_err(|_| resolved.unfit())?;
                 json_escape(text, out);
                 Ok(())
@@ -162,13 +162,13 @@ impl Resolver<'_> {
             out.extend_from_slice(segment);
             return Ok(());
         }
-        let whole = self.whole(decoded, Place::Path)?;
+        let whole = self.whole(decoded, RequestPart::Path)?;
         let text = match whole {
             Some(resolved) => {
                 fit_for_path(&resolved)?;
                 resolved.bytes().to_vec()
             }
-            None => self.within(decoded, Place::Path, |resolved, out| {
+            None => self.within(decoded, RequestPart::Path, |resolved, out| {
                 fit_for_path(resolved)?;
                 out.extend_from_slice(resolved.bytes());
                 Ok(())
@@ -185,7 +185,7 @@ impl Resolver<'_> {
     fn pairs<'p>(
         &self,
         pairs: &'p [u8],
-        place: impl Fn(&'p [u8]) -> Place<'p>,
+        place: impl Fn(&'p [u8]) -> RequestPart<'p>,
         out: &mut Vec<u8>,
     ) -> Result<(), ResolveError> {
         for (n, pair) in pairs.split(|b| *b == b'&').enumerate() {
@@ -217,7 +217,7 @@ impl Resolver<'_> {
         if !has_raw_marker(&decoded) {
             return Ok(None);
         }
-        let out = self.within(&decoded, Place::Header(name), |resolved, out| {
+        let out = self.within(&decoded, RequestPart::Header(name), |resolved, out| {
             out.extend_from_slice(resolved.bytes());
             Ok(())
         })?;
@@ -239,7 +239,7 @@ fn json_escape(text: &str, out: &mut Vec<u8>) {
 }
 
 /// Rejects values that change the structure of the path.
-fn fit_for_path(resolved: &Resolved) -> Result<(), ResolveError> {
+fn fit_for_path(resolved: &ResolvedValue) -> Result<(), ResolveError> {
     let bytes = resolved.bytes();
     let leads_elsewhere = bytes.is_empty()
         || bytes

@@ -10,7 +10,7 @@ use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
 
 use super::pattern::Destination;
-use super::resolver::{Place, ResolveError, Resolver, redacted};
+use super::resolver::{RequestPart, ResolveError, Resolver, redacted};
 use super::syntax::{self, Placeholder};
 
 /// Number of values of one static credential that still resolve, including the newest.
@@ -44,12 +44,12 @@ pub struct SecretVariable<'a> {
 pub struct Placeholders {
     /// Every variable that was ever secret. Never shrinks, so that a plain value cannot take the name.
     known: BTreeSet<Arc<str>>,
-    entries: BTreeMap<Arc<str>, Entry>,
+    entries: BTreeMap<Arc<str>, StoreEntry>,
     plain: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct StoreEntry {
     identity: Arc<str>,
     /// `None` for a static value.
     handle: Option<Arc<str>>,
@@ -58,13 +58,13 @@ struct Entry {
     /// Whether the cluster serves a value now. If not, none of the values resolves.
     live: bool,
     /// The newest is last; a minted credential has only the newest.
-    values: Vec<Arc<Value>>,
+    values: Vec<Arc<StoredValue>>,
     /// The revisions under which this identity was issued; the newest is last.
     issued: Vec<u64>,
 }
 
 #[derive(Debug)]
-struct Value {
+struct StoredValue {
     /// The revision in which the value was new.
     revision: u64,
     generation: Generation,
@@ -83,16 +83,16 @@ impl Placeholders {
         given: impl IntoIterator<Item = SecretVariable<'a>>,
         plain: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
-        let mut entries: BTreeMap<Arc<str>, Entry> = BTreeMap::new();
+        let mut entries: BTreeMap<Arc<str>, StoreEntry> = BTreeMap::new();
         for given in given {
             let handle_fits = given.handle.is_none_or(syntax::is_handle);
             if syntax::is_usable_name(given.key) && handle_fits && !entries.contains_key(given.key)
             {
                 let before = self.entries.get(given.key);
-                entries.insert(given.key.into(), Entry::new(before, revision, given));
+                entries.insert(given.key.into(), StoreEntry::new(before, revision, given));
             }
         }
-        let identities = |entries: &BTreeMap<Arc<str>, Entry>| -> Vec<_> {
+        let identities = |entries: &BTreeMap<Arc<str>, StoreEntry>| -> Vec<_> {
             let each = entries.iter();
             each.map(|(key, e)| (key.clone(), e.identity.clone()))
                 .collect()
@@ -180,13 +180,16 @@ impl Placeholders {
     }
 
     /// Whether the profile allows the value of `key` in this place of a request.
-    pub(super) fn belongs(&self, key: &str, place: Place<'_>) -> bool {
+    pub(super) fn belongs(&self, key: &str, place: RequestPart<'_>) -> bool {
         let Some(entry) = self.entries.get(key) else {
             return true;
         };
         match (&entry.auth, place) {
-            (Auth::Unspecified, _) | (_, Place::Body) => true,
-            (Auth::Bearer { header: name } | Auth::Header { name, .. }, Place::Header(header)) => {
+            (Auth::Unspecified, _) | (_, RequestPart::Body) => true,
+            (
+                Auth::Bearer { header: name } | Auth::Header { name, .. },
+                RequestPart::Header(header),
+            ) => {
                 let name = if name.is_empty() {
                     "authorization"
                 } else {
@@ -194,12 +197,12 @@ impl Placeholders {
                 };
                 header.eq_ignore_ascii_case(name)
             }
-            (Auth::Basic { .. }, Place::Header(header)) => {
+            (Auth::Basic { .. }, RequestPart::Header(header)) => {
                 header.eq_ignore_ascii_case("authorization")
             }
-            (Auth::Query { param }, Place::Query(name)) => param.as_bytes() == name,
-            (Auth::Path { .. }, Place::Path) => true,
-            (_, Place::Header(_) | Place::Query(_) | Place::Path) => false,
+            (Auth::Query { param }, RequestPart::Query(name)) => param.as_bytes() == name,
+            (Auth::Path { .. }, RequestPart::Path) => true,
+            (_, RequestPart::Header(_) | RequestPart::Query(_) | RequestPart::Path) => false,
         }
     }
 
@@ -250,7 +253,7 @@ pub(super) enum BindingMatch {
     Bound { body: bool },
 }
 
-impl Entry {
+impl StoreEntry {
     fn new(before: Option<&Self>, revision: u64, given: SecretVariable<'_>) -> Self {
         let same = before.filter(|before| {
             *before.identity == *given.identity && before.handle.as_deref() == given.handle
@@ -262,7 +265,7 @@ impl Entry {
                 newest.generation == generation && newest.secret.expose() == secret.expose()
             });
             let first = newest.map_or(revision, |newest| newest.revision);
-            let value = Arc::new(Value {
+            let value = Arc::new(StoredValue {
                 revision: first,
                 generation,
                 secret: secret.clone(),

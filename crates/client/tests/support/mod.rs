@@ -499,7 +499,7 @@ pub fn timing() -> Timing {
         keepalive_timeout: Duration::from_secs(10),
         backoff_base: Duration::from_millis(5),
         backoff_cap: Duration::from_millis(50),
-        stream_min_life: Duration::from_secs(2),
+        stream_min_lifetime: Duration::from_secs(2),
         poll: Duration::from_millis(20),
         rewatch: Duration::from_secs(100),
         resolve: Duration::from_millis(50),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::provider::check_count;
 use super::{Tx, changed};
 use crate::admission::{
-    Admission, Authority, AuthorityChange, AuthorityStep, BadJoinToken, JOIN_TOKEN_LIFETIME_MAX,
-    JOIN_TOKENS_MAX, JoinToken, JoinTokenId,
+    Authority, AuthorityChange, AuthorityStep, BadJoinToken, JOIN_TOKEN_LIFETIME_MAX,
+    JOIN_TOKENS_MAX, JoinToken, JoinTokenId, JoinedReplica,
 };
 use crate::command::{
     AddAuthority, AdmitReplica, AdvanceAuthority, CreateJoinToken, Done, Outcome, Refusal,
@@ -153,7 +153,7 @@ impl Tx<'_> {
         }
         let done = self.put_replica(installation, peer_address, api_address)?;
         if let (None, Done::Replica(replica)) = (token.used, &done) {
-            let used = Some(Admission {
+            let used = Some(JoinedReplica {
                 installation,
                 key,
                 replica: *replica,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::provider::check_count;
 use super::{Tx, changed};
-use crate::client::{Client, ClientSecret, Login, limit};
+use crate::client::{Client, ClientAuthMethod, ClientSecret, limit};
 use crate::command::{
     CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
 };
@@ -61,7 +61,7 @@ impl Tx<'_> {
             .ok_or(Refusal::NotFound(Kind::Client))?
             .as_ref()
             .clone();
-        let Login::Secrets(secrets) = &mut client.config.login else {
+        let ClientAuthMethod::Secrets(secrets) = &mut client.config.login else {
             return Err(Refusal::NoClientSecret);
         };
         let now = self.stamp.at;

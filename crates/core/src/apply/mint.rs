@@ -516,8 +516,8 @@ fn doubt_until(
     if !waits {
         return since;
     }
-    let patience = since + Duration::from_millis(settings.doubt_wait_ms);
-    served(credential).map_or(patience, |s| s.mandatory_from().max(patience))
+    let wait_end = since + Duration::from_millis(settings.doubt_wait_ms);
+    served(credential).map_or(wait_end, |s| s.mandatory_from().max(wait_end))
 }
 
 fn served(credential: &Credential) -> Option<Served> {

@@ -15,7 +15,8 @@ use crate::id::{Attempt, CredentialId, TicketId};
 use crate::mint::{FailureClass, SealedMint};
 use crate::record::Key;
 use crate::revocation::{
-    BOUND, Claim, ENDED_MAX, End, Ended, OPEN_MAX, Revocation, RevocationId, Stage, Target, Work,
+    BOUND, ENDED_MAX, End, Ended, OPEN_MAX, Revocation, RevocationAttempt, RevocationId, Stage,
+    Target, Work,
 };
 
 impl Tx<'_> {
@@ -167,7 +168,7 @@ impl Tx<'_> {
             return self.end_revocation(revocation, &work, End::NotTold(cause));
         }
         work.tries += 1;
-        work.claim = Some(Claim {
+        work.claim = Some(RevocationAttempt {
             owner,
             session,
             ends_at: now + Duration::from_millis(self.settings().ticket_ttl_ms),

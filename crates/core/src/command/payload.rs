@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::admission::JoinTokenId;
 use crate::audit::{Origin, RefusedCalls};
-use crate::client::{ClientConfig, ClientSecret, Identity};
+use crate::client::{ClientConfig, ClientSecret, IdentityRule};
 use crate::credential::{Early, Reason, RefreshConfig};
 use crate::encoding;
 use crate::id::{
@@ -173,7 +173,7 @@ pub struct CreateSandbox {
     pub name: Name,
     pub providers: Vec<ProviderId>,
     #[serde(default, skip_serializing_if = "encoding::is_default")]
-    pub identity: Option<Identity>,
+    pub identity: Option<IdentityRule>,
 }
 
 /// Changes nothing if the sandbox does not exist.

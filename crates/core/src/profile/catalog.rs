@@ -17,14 +17,14 @@ pub struct Catalog {
 
 /// A profile and its source.
 #[derive(Clone, Debug)]
-pub enum Found {
+pub enum CatalogEntry {
     /// Built in.
     Builtin(Arc<Profile>),
     /// Imported.
     Custom(Arc<CustomProfile>),
 }
 
-impl Found {
+impl CatalogEntry {
     /// The profile itself.
     pub fn profile(&self) -> &Profile {
         match self {
@@ -82,7 +82,12 @@ impl Catalog {
 
     /// The profile of the providers of type `kind` in `workspace`. Aliases do not match, because
     /// [`canonical`](Self::canonical) replaces them when a provider is created.
-    pub fn of(&self, state: &State, workspace: &Workspace, kind: &ProviderType) -> Option<Found> {
+    pub fn of(
+        &self,
+        state: &State,
+        workspace: &Workspace,
+        kind: &ProviderType,
+    ) -> Option<CatalogEntry> {
         let id = ProfileId::new(kind.as_str()).ok()?;
         self.find(state, workspace, &id)
     }
@@ -103,10 +108,15 @@ impl Catalog {
     }
 
     /// The profile with this id in `workspace`.
-    pub fn find(&self, state: &State, workspace: &Workspace, id: &ProfileId) -> Option<Found> {
+    pub fn find(
+        &self,
+        state: &State,
+        workspace: &Workspace,
+        id: &ProfileId,
+    ) -> Option<CatalogEntry> {
         match state.custom_profile(workspace, id) {
-            Some(custom) => Some(Found::Custom(custom.clone())),
-            None => self.builtin.get(id).cloned().map(Found::Builtin),
+            Some(custom) => Some(CatalogEntry::Custom(custom.clone())),
+            None => self.builtin.get(id).cloned().map(CatalogEntry::Builtin),
         }
     }
 
@@ -137,21 +147,21 @@ impl Catalog {
     }
 
     /// The profiles of `workspace`, sorted by id. A profile is followed by those that it hides.
-    pub fn list(&self, state: &State, workspace: Option<&Workspace>) -> Vec<Found> {
+    pub fn list(&self, state: &State, workspace: Option<&Workspace>) -> Vec<CatalogEntry> {
         let own = workspace
             .into_iter()
             .flat_map(|w| state.profiles_in(Scope::Workspace(w.clone())));
-        let mut all: Vec<(ProfileId, u8, Found)> = own
-            .map(|c| (c.profile.id.clone(), 0, Found::Custom(c.clone())))
+        let mut all: Vec<(ProfileId, u8, CatalogEntry)> = own
+            .map(|c| (c.profile.id.clone(), 0, CatalogEntry::Custom(c.clone())))
             .chain(
                 state
                     .profiles_in(Scope::Platform)
-                    .map(|c| (c.profile.id.clone(), 1, Found::Custom(c.clone()))),
+                    .map(|c| (c.profile.id.clone(), 1, CatalogEntry::Custom(c.clone()))),
             )
             .chain(
                 self.builtin
                     .values()
-                    .map(|p| (p.id.clone(), 2, Found::Builtin(p.clone()))),
+                    .map(|p| (p.id.clone(), 2, CatalogEntry::Builtin(p.clone()))),
             )
             .collect();
         all.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));

@@ -40,12 +40,12 @@ pub struct RefreshOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// The configuration for the log. Its fixed endpoints count only if the profile
-    /// [`speaks_for_platform`](super::catalog::Found::speaks_for_platform).
+    /// [`speaks_for_platform`](super::catalog::CatalogEntry::speaks_for_platform).
     pub config: RefreshConfig,
     /// Public material that is used in a template. The strategy may not need it.
     pub placed: BTreeSet<String>,
     /// The endpoints and scopes with which a user logs in.
-    pub login: Login,
+    pub login: LoginSpec,
     /// All problems that the profile shows. Fields are `token_url`, `revoke_url` and names of material. With an error,
     /// `config` is not usable.
     pub errors: Vec<FieldError>,
@@ -53,7 +53,7 @@ pub struct Plan {
 
 /// The endpoints and scopes with which a user logs in, to create a grant with a refresh token.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Login {
+pub struct LoginSpec {
     /// The login page; empty if there is none, or if a setting for it is missing.
     pub authorization_endpoint: String,
     /// The endpoint for logins on another device; empty if there is none, or if a setting for it is missing.
@@ -72,7 +72,7 @@ impl RefreshOptions {
     pub fn without_profile(self, strategy: Strategy) -> Plan {
         Plan {
             placed: BTreeSet::new(),
-            login: Login::default(),
+            login: LoginSpec::default(),
             errors: Vec::new(),
             config: RefreshConfig {
                 revoke_url: self.revoke_url,
@@ -213,7 +213,7 @@ impl Profile {
             },
         };
         let page = |template: &str| template::fill(template, value).unwrap_or_default();
-        let login = Login {
+        let login = LoginSpec {
             authorization_endpoint: page(&spec.authorization_endpoint),
             device_authorization_endpoint: page(&spec.device_authorization_endpoint),
             scopes: match (request.scopes.as_slice(), &spec.authorization_scopes) {

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 
 use evermint_core::apply::apply;
-use evermint_core::client::{Binding, ClientConfig, ClientSecret, Login};
+use evermint_core::client::{ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret};
 use evermint_core::command::{
     AbandonTicket, AssignShards, Bootstrap, Command, CommitMint, ConfigureRefresh, CreateClient,
     CreateProvider, ExpireTicket, FailMint, GrantTicket, Outcome, Proposal,
@@ -127,11 +127,11 @@ pub fn create_client(id: u128, name: &str, secret: &str) -> Command {
         workspace: Workspace::default_workspace(),
         name: Name::new(name).unwrap(),
         config: ClientConfig {
-            credentials: vec![Binding {
+            credentials: vec![ClientBinding {
                 provider: ProviderId(1),
                 key: None,
             }],
-            login: Login::Secrets(vec![ClientSecret::new(secret.as_bytes())]),
+            login: ClientAuthMethod::Secrets(vec![ClientSecret::new(secret.as_bytes())]),
             networks: Vec::new(),
             min_lifetime_ms: None,
             expires_at: None,

@@ -26,7 +26,7 @@ use axum::response::{Html, IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Form, Router};
 use evermint_core::port::{Change, StateView as _};
-use evermint_gateway::{Caller, LocalChannel, LocalClient, Login};
+use evermint_gateway::{Caller, LocalChannel, LocalClient, LocalLogin};
 use evermint_proto::v1;
 use evermint_proto::v1::cluster_client::ClusterClient;
 use futures::stream::BoxStream;
@@ -40,7 +40,7 @@ use super::{Observed, Shared};
 use crate::gateways::is_loopback;
 use crate::page::{Cell, Page, Style, Tone};
 pub(crate) use openid::OpenId;
-use pages::{Frame, LoginForm, Problem};
+use pages::{Frame, LoginForm, ProblemPage};
 use sessions::Sessions;
 
 /// Shortest time between two updates of an open page.
@@ -135,15 +135,15 @@ async fn guard(
 }
 
 /// The logged-in reader of a page.
-struct Reader {
+struct ConsoleUser {
     caller: Caller,
     api: LocalChannel,
 }
 
-impl FromRequestParts<Console> for Reader {
-    type Rejection = Refused;
+impl FromRequestParts<Console> for ConsoleUser {
+    type Rejection = ApiRefusal;
 
-    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, Refused> {
+    async fn from_request_parts(parts: &mut Parts, console: &Console) -> Result<Self, ApiRefusal> {
         let ConnectInfo(address) = ConnectInfo::from_request_parts(parts, console)
             .await
             .map_err(|_| Status::internal("the address of the browser is unknown"))?;
@@ -160,21 +160,21 @@ impl FromRequestParts<Console> for Reader {
             Err(status) if status.code() == Code::Unauthenticated => {
                 let page = match client.login {
                     // The provider usually knows the user still, and sends the browser back at once.
-                    Some(Login::User(_)) => openid::START,
-                    Some(Login::Header(_)) | None => "/login",
+                    Some(LocalLogin::User(_)) => openid::START,
+                    Some(LocalLogin::Header(_)) | None => "/login",
                 };
                 let to = match parts.method {
                     Method::GET => parts.uri.to_string(),
                     _ => "/".to_owned(),
                 };
-                Err(Refused::Login(link(page, &[("to", &to)])))
+                Err(ApiRefusal::Login(link(page, &[("to", &to)])))
             }
             Err(status) => Err(status.into()),
         }
     }
 }
 
-impl Reader {
+impl ConsoleUser {
     fn frame(&self, title: String) -> Frame {
         Frame {
             title,
@@ -204,20 +204,20 @@ impl Console {
 }
 
 /// The API refused a request.
-enum Refused {
+enum ApiRefusal {
     /// The reader has to log in at this link.
     Login(String),
     /// The page says why.
     Status(Status),
 }
 
-impl From<Status> for Refused {
+impl From<Status> for ApiRefusal {
     fn from(status: Status) -> Self {
         Self::Status(status)
     }
 }
 
-impl IntoResponse for Refused {
+impl IntoResponse for ApiRefusal {
     fn into_response(self) -> Response {
         let status = match self {
             Self::Login(link) => return Redirect::to(&link).into_response(),
@@ -232,7 +232,7 @@ impl IntoResponse for Refused {
             Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        let page = Problem {
+        let page = ProblemPage {
             frame: Frame {
                 title: "Problem".to_owned(),
                 user: None,
@@ -283,9 +283,9 @@ fn link(path: &str, query: &[(&str, &str)]) -> String {
 /// Notifies an open page that it is outdated. The page then reloads.
 async fn events(
     State(console): State<Console>,
-    reader: Result<Reader, Refused>,
-) -> Result<Response, Refused> {
-    if let Err(Refused::Login(_)) = reader {
+    reader: Result<ConsoleUser, ApiRefusal>,
+) -> Result<Response, ApiRefusal> {
+    if let Err(ApiRefusal::Login(_)) = reader {
         // Only pages can log in.
         return Ok(StatusCode::UNAUTHORIZED.into_response());
     }
@@ -310,7 +310,7 @@ fn updates(
 
 /// The page to show after a login.
 #[derive(Default, Deserialize)]
-struct Destination {
+struct AfterLogin {
     #[serde(default)]
     to: String,
 }
@@ -340,9 +340,9 @@ impl Console {
         &self,
         address: SocketAddr,
         headers: &HeaderMap,
-        login: Login,
+        login: LocalLogin,
         to: String,
-    ) -> Result<Response, Refused> {
+    ) -> Result<Response, ApiRefusal> {
         let api = self.replica()?.api.connect(LocalClient {
             address,
             login: Some(login.clone()),
@@ -371,13 +371,13 @@ fn here(headers: &HeaderMap, page: &str) -> Result<Url, Status> {
 
 async fn ask_for_login(
     State(console): State<Console>,
-    Query(Destination { to }): Query<Destination>,
+    Query(AfterLogin { to }): Query<AfterLogin>,
 ) -> Response {
     console.login_page(to, None)
 }
 
 #[derive(Deserialize)]
-struct Token {
+struct TokenForm {
     token: String,
     #[serde(default)]
     to: String,
@@ -387,14 +387,14 @@ async fn log_in(
     State(console): State<Console>,
     ConnectInfo(address): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
-    Form(Token { token, to }): Form<Token>,
-) -> Result<Response, Refused> {
+    Form(TokenForm { token, to }): Form<TokenForm>,
+) -> Result<Response, ApiRefusal> {
     let Ok(mut authorization) = HeaderValue::try_from(format!("Bearer {}", token.trim())) else {
         let problem = "this is not a token: it has control characters";
         return Ok(console.login_page(to, Some(problem)));
     };
     authorization.set_sensitive(true);
-    let login = Login::Header(authorization);
+    let login = LocalLogin::Header(authorization);
     console.enter(address, &headers, login, to).await
 }
 

@@ -12,7 +12,7 @@ use evermint_core::mint::{
 use evermint_core::port::{Minter, ProposeError, Proposer};
 use futures::future::BoxFuture;
 
-use crate::traces::{Step, Traces};
+use crate::traces::{MintStep, Traces};
 
 /// Maximum number of issuers with a name in metrics.
 pub(super) const ISSUERS_MAX: usize = 100;
@@ -86,7 +86,7 @@ impl<T: Minter> Minter for Metered<T> {
             .mint_duration
             .with_label_values(&[&issuer])
             .start_timer();
-        let step = Step::new("mint", &order.credential, order.ticket);
+        let step = MintStep::new("mint", &order.credential, order.ticket);
         let minted = self.port.mint(order).await;
         if let Some(traces) = &self.traces {
             let problem = minted.as_ref().err().map(|failure| failure.cause.clone());
@@ -117,7 +117,7 @@ impl<T: Proposer> Proposer for Metered<T> {
     ) -> Result<Answer, ProposeError> {
         let _timer = matches!(command, Command::GrantTicket(_))
             .then(|| self.metrics.ticket_wait.start_timer());
-        let step = Step::of(&command);
+        let step = MintStep::of(&command);
         let answer = self.port.propose_for(by, command).await;
         if let (Some(traces), Some(step)) = (&self.traces, step) {
             let problem = match &answer {

@@ -8,7 +8,7 @@ use evermint_core::port::StateView as _;
 use evermint_core::refresh::due_after_ms;
 use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
-use evermint_gateway::{RaftStatus, Role};
+use evermint_gateway::{MemberRole, RaftStatus};
 use evermint_metrics::Collectors;
 
 use super::Observed;
@@ -127,7 +127,7 @@ impl Observed {
 
 impl Snapshot {
     fn raft(&self, raft: &RaftStatus) {
-        self.is_leader.set((raft.role == Role::Leader).into());
+        self.is_leader.set((raft.role == MemberRole::Leader).into());
         self.has_leader.set(raft.leader.is_some().into());
         self.term.set(count(raft.term));
         self.voters.set(count(raft.voters.len()));

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use clap::{Subcommand, ValueEnum};
 use evermint_agent::{
-    Agent, Cloud, Config, EchoedTokens, Error, Limits, Metadata, Signals, Unbound, run,
+    Agent, Cloud, Config, EchoedTokens, Error, Metadata, Signals, Unbound, UpstreamLimits, run,
 };
 use evermint_client::{Client, Renewals, TokenFile};
 use evermint_core::proxy::ProxyRule;
@@ -60,7 +60,7 @@ const LEFT_BEHIND: Duration = Duration::from_secs(1);
 
 /// Commands about the agent.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum AgentCommand {
     /// Run an agent until it is stopped.
     #[command(after_help = SERVE)]
     #[allow(missing_docs, reason = "documented as flags")]
@@ -79,7 +79,7 @@ pub enum Command {
         #[arg(long, default_value = "30s", value_name = "TIME")]
         shutdown_grace: Time,
         #[command(flatten)]
-        args: Args,
+        args: AgentArgs,
     },
     /// Run a command with its own agent.
     #[command(after_help = RUN)]
@@ -89,7 +89,7 @@ pub enum Command {
         #[arg(long, default_value = "30s", value_name = "TIME")]
         ready_timeout: Time,
         #[command(flatten)]
-        args: Args,
+        args: AgentArgs,
         /// The command and its arguments.
         #[arg(last = true, required = true, value_name = "COMMAND")]
         command: Vec<String>,
@@ -98,7 +98,7 @@ pub enum Command {
 
 /// Options of all commands.
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct AgentArgs {
     /// The sandbox's id, or its name in the workspace.
     #[arg(long, env = "EVERMINT_SANDBOX", value_name = "NAME")]
     sandbox: String,
@@ -214,7 +214,7 @@ fn metadata(text: &str) -> Result<Metadata> {
     Ok(Metadata { cloud, provider })
 }
 
-impl Command {
+impl AgentCommand {
     /// Runs an agent, or a command with its own agent.
     pub async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
         memory::protect()?;
@@ -251,7 +251,7 @@ impl Command {
     }
 }
 
-impl Args {
+impl AgentArgs {
     async fn serve(self, client: &ClientArgs, listening: Config, grace: Time) -> Result<ExitCode> {
         log_to_stderr(
             self.log_format,
@@ -272,7 +272,7 @@ impl Args {
         tokio::select! {
             drained = agent.shutdown(grace.get()) => {
                 if !drained {
-                    tracing::warn!("calls under way were cut off");
+                    tracing::warn!("running calls were aborted");
                 }
                 finish(exported).await;
                 Ok(ExitCode::SUCCESS)
@@ -327,7 +327,7 @@ impl Args {
     }
 
     /// Starts the export of traces, if there is an endpoint for them.
-    fn traces(&self) -> Result<(Option<Sender<SpanData>>, Exported)> {
+    fn traces(&self) -> Result<(Option<Sender<SpanData>>, SpansExported)> {
         let endpoint = self.trace_endpoint.as_ref();
         let export = endpoint.map(|to| start_export(to, "evermint-agent", self.sandbox.clone()));
         Ok(export.transpose()?.unzip())
@@ -356,11 +356,11 @@ impl Args {
             metrics: self.metrics,
             authorities: authorities.transpose()?.unwrap_or_default(),
             proxies: proxies::read(&self.proxies, self.proxy_credentials_file.as_deref())?,
-            limits: Limits {
+            limits: UpstreamLimits {
                 connect: self.connect_timeout.get(),
                 idle: self.idle_timeout.get(),
                 call: self.call_timeout.get(),
-                ..Limits::default()
+                ..UpstreamLimits::default()
             },
             ..listening
         };
@@ -400,10 +400,10 @@ impl Args {
 }
 
 /// Ends when the last span was exported. `None` without traces.
-type Exported = Option<JoinHandle<()>>;
+type SpansExported = Option<JoinHandle<()>>;
 
 /// Waits for the export of the last spans.
-async fn finish(exported: Exported) {
+async fn finish(exported: SpansExported) {
     if let Some(exported) = exported {
         // Lost spans are no error of the command.
         let _ = timeout(EXPORT, exported).await;
@@ -423,9 +423,11 @@ fn explained(error: Error) -> anyhow::Error {
         ),
         Error::NotReady { .. } => advised(
             error.to_string(),
-            "look whether --gateway leads to the cluster, the sandbox is registered (`evermint sandbox create`), and its token is good (`evermint sandbox token`)",
+            "check that --gateway points to the cluster, the sandbox is registered (`evermint sandbox create`), and its token is valid (`evermint sandbox token`)",
         ),
-        Error::Command { .. } => advised(error.to_string(), "look whether it is in the PATH"),
+        Error::Command { .. } => {
+            advised(error.to_string(), "check that the program is in the PATH")
+        }
     }
 }
 

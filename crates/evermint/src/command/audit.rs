@@ -9,8 +9,8 @@ use anyhow::{Context, Result, anyhow};
 use clap::{Subcommand, ValueEnum};
 use evermint_proto::v1;
 
-use crate::chain::{Chain, Chains, Line};
-use crate::cli::Client;
+use crate::chain::{Chains, ExportedRecord, RecordChain};
+use crate::cli::ClientContext;
 use crate::exit::advised;
 use crate::out;
 use crate::view::audit::Verified;
@@ -39,24 +39,24 @@ Examples:
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
-pub struct Args {
+pub struct AuditArgs {
     #[command(subcommand)]
-    command: Option<Command>,
+    command: Option<AuditCommand>,
     #[command(flatten)]
-    list: ListArgs,
+    list: AuditListArgs,
 }
 
 #[derive(Debug, Subcommand)]
-enum Command {
+enum AuditCommand {
     /// Check that no record was changed, removed or inserted: in the cluster, or in files that `export`
     /// wrote.
     Verify(VerifyArgs),
     /// Write the whole trail, one JSON object per line.
-    Export(ExportArgs),
+    Export(AuditExportArgs),
 }
 
 #[derive(clap::Args, Debug)]
-struct ListArgs {
+struct AuditListArgs {
     /// Only records about this provider.
     #[arg(long, value_name = "NAME")]
     provider: Option<String>,
@@ -65,7 +65,7 @@ struct ListArgs {
     credential_key: Option<String>,
     /// Only events of this kind.
     #[arg(long, value_enum)]
-    kind: Option<Kind>,
+    kind: Option<EventKindArg>,
     /// Only events of callers whose name starts with this text: admin-token, sandbox:ID.
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
@@ -87,7 +87,7 @@ struct VerifyArgs {
 }
 
 #[derive(clap::Args, Debug)]
-struct ExportArgs {
+struct AuditExportArgs {
     /// File to write, which must not exist; standard output if not given.
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
@@ -97,7 +97,7 @@ struct ExportArgs {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Kind {
+enum EventKindArg {
     /// Finished mints.
     Mint,
     /// Changes of the configuration and of the members.
@@ -108,15 +108,15 @@ enum Kind {
     Refused,
 }
 
-impl Args {
+impl AuditArgs {
     /// Whether the command works without a cluster.
     pub fn is_offline(&self) -> bool {
-        matches!(&self.command, Some(Command::Verify(args)) if !args.files.is_empty())
+        matches!(&self.command, Some(AuditCommand::Verify(args)) if !args.files.is_empty())
     }
 
     /// Runs a command that works without a cluster.
     pub fn run_offline(self, out: out::Out) -> Result<()> {
-        let Some(Command::Verify(args)) = self.command else {
+        let Some(AuditCommand::Verify(args)) = self.command else {
             return Ok(());
         };
         let mut chains = Chains::default();
@@ -126,17 +126,17 @@ impl Args {
         out.show(&Verified(chains))
     }
 
-    pub async fn run(self, client: &Client) -> Result<()> {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self.command {
             None => self.list.run(client).await,
-            Some(Command::Export(args)) => export(args, client).await,
-            Some(Command::Verify(_)) => verify(client).await,
+            Some(AuditCommand::Export(args)) => export(args, client).await,
+            Some(AuditCommand::Verify(_)) => verify(client).await,
         }
     }
 }
 
-impl ListArgs {
-    async fn run(self, client: &Client) -> Result<()> {
+impl AuditListArgs {
+    async fn run(self, client: &ClientContext) -> Result<()> {
         let kind = self.kind.and_then(|kind| kind.to_possible_value());
         let kind = kind.map(|kind| kind.get_name().to_owned());
         let mut request = v1::ListAuditRequest {
@@ -177,15 +177,18 @@ impl ListArgs {
     }
 }
 
-async fn list(client: &Client, request: &v1::ListAuditRequest) -> Result<v1::ListAuditResponse> {
+async fn list(
+    client: &ClientContext,
+    request: &v1::ListAuditRequest,
+) -> Result<v1::ListAuditResponse> {
     client.gateways.read(request.clone()).await
 }
 
 /// Reads every record after number `after`, page by page. Returns the end of the chain.
 async fn all(
-    client: &Client,
+    client: &ClientContext,
     after: u64,
-    mut take: impl FnMut(Line) -> Result<()>,
+    mut take: impl FnMut(ExportedRecord) -> Result<()>,
 ) -> Result<v1::ListAuditResponse> {
     let mut request = v1::ListAuditRequest {
         limit: PAGE,
@@ -196,7 +199,7 @@ async fn all(
         let mut answer = list(client, &request).await?;
         for record in std::mem::take(&mut answer.records) {
             request.since_number = record.number;
-            take(Line::from(record))?;
+            take(ExportedRecord::from(record))?;
         }
         if !answer.more {
             return Ok(answer);
@@ -204,7 +207,7 @@ async fn all(
     }
 }
 
-async fn verify(client: &Client) -> Result<()> {
+async fn verify(client: &ClientContext) -> Result<()> {
     let mut chains = Chains::default();
     let end = all(client, 0, |line| chains.add(&line).map_err(broken)).await?;
     check_end(&chains.security, end.head, end.anchor)?;
@@ -214,7 +217,7 @@ async fn verify(client: &Client) -> Result<()> {
 
 /// Checks the last record against the cluster's own digest of it. `anchor` is the newest deleted record.
 fn check_end(
-    chain: &Chain,
+    chain: &RecordChain,
     head: Option<v1::AuditLink>,
     anchor: Option<v1::AuditLink>,
 ) -> Result<()> {
@@ -240,14 +243,15 @@ fn broken(problem: String) -> anyhow::Error {
     )
 }
 
-async fn export(args: ExportArgs, client: &Client) -> Result<()> {
+async fn export(args: AuditExportArgs, client: &ClientContext) -> Result<()> {
     let Some(path) = &args.out else {
-        let write = |line: Line| out::write(&format!("{}\n", serde_json::to_string(&line)?));
+        let write =
+            |line: ExportedRecord| out::write(&format!("{}\n", serde_json::to_string(&line)?));
         return all(client, args.after, write).await.map(drop);
     };
     let cannot = || format!("cannot write {}", path.display());
     let mut file = BufWriter::new(File::create_new(path).with_context(cannot)?);
-    let write = |line: Line| {
+    let write = |line: ExportedRecord| {
         serde_json::to_writer(&mut file, &line)?;
         file.write_all(b"\n").with_context(cannot)
     };
@@ -266,7 +270,7 @@ fn read(path: &Path, chains: &mut Chains) -> Result<()> {
         if line.read_until(b'\n', &mut text)? == 0 {
             break;
         }
-        let line: Line = serde_json::from_slice(&text)
+        let line: ExportedRecord = serde_json::from_slice(&text)
             .map_err(|error| broken(format!("line {number} is not a record: {error}")))?;
         chains
             .add(&line)

@@ -11,11 +11,11 @@ use evermint_proto::v1;
 use evermint_proto::v1::create_client_request::Login;
 
 use super::{DeleteArgs, GetArgs, ListArgs, PAGE, all_pages, delete_all};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::value::{read_file, unique};
-use crate::view::client::One;
+use crate::view::client::ClientView;
 
 /// Examples for the help of `client`.
 pub const EXAMPLES: &str = "\
@@ -29,24 +29,24 @@ Examples:
       Pods of the namespace agents log in by their service account, without a secret.";
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ClientCommand {
     /// Create a client; its secret is shown once.
     #[command(visible_alias = "add")]
-    Create(Box<CreateArgs>),
+    Create(Box<ClientCreateArgs>),
     /// Show a client.
     Get(GetArgs),
     /// List clients.
     #[command(visible_alias = "ls")]
     List(ListArgs),
     /// Create a new secret for a client; the old one stays valid for some time.
-    Rotate(RotateArgs),
+    Rotate(ClientRotateArgs),
     /// Delete clients; they cannot read tokens any more.
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
 }
 
 #[derive(Args, Debug)]
-pub struct CreateArgs {
+pub struct ClientCreateArgs {
     /// Name within the workspace.
     name: String,
     /// A provider whose tokens the client may read, or one of its credentials (repeatable).
@@ -94,9 +94,9 @@ pub struct SecretArgs {
 
 impl SecretArgs {
     /// The answer about a client with a new secret.
-    fn keep(self, client: Option<v1::Client>, secret: String, position: u64) -> Result<One> {
+    fn keep(self, client: Option<v1::Client>, secret: String, position: u64) -> Result<ClientView> {
         let Some(path) = self.out.filter(|_| !secret.is_empty()) else {
-            return Ok(One::new(client, secret, position));
+            return Ok(ClientView::new(client, secret, position));
         };
         let written = TokenFile::new(&path).replace(&Secret::from(secret));
         written.map_err(|error| {
@@ -105,12 +105,12 @@ impl SecretArgs {
                 "`evermint client rotate NAME --out FILE` makes another secret",
             )
         })?;
-        Ok(One::new(client, String::new(), position).with_file(path))
+        Ok(ClientView::new(client, String::new(), position).with_file(path))
     }
 }
 
 #[derive(Args, Debug)]
-pub struct RotateArgs {
+pub struct ClientRotateArgs {
     /// Name within the workspace.
     name: String,
     /// How long the old secret stays valid; use 0 if it was leaked.
@@ -128,8 +128,8 @@ pub fn claim(text: &str) -> Result<(String, String)> {
     }
 }
 
-impl Command {
-    pub async fn run(self, client: &Client) -> Result<()> {
+impl ClientCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Create(args) => create(*args, client).await,
             Self::Get(args) => get(args, client).await,
@@ -140,7 +140,7 @@ impl Command {
     }
 }
 
-impl CreateArgs {
+impl ClientCreateArgs {
     fn credentials(&self) -> Result<Vec<String>> {
         match (&self.key, self.provider.as_slice()) {
             (None, providers) => Ok(providers.to_vec()),
@@ -179,7 +179,7 @@ impl CreateArgs {
     }
 }
 
-async fn create(args: CreateArgs, client: &Client) -> Result<()> {
+async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     let request = v1::CreateClientRequest {
         workspace: client.workspace.clone(),
         credentials: args.credentials()?,
@@ -197,18 +197,18 @@ async fn create(args: CreateArgs, client: &Client) -> Result<()> {
     client.out.show(&created)
 }
 
-async fn get(args: GetArgs, client: &Client) -> Result<()> {
+async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetClientRequest {
         workspace: client.workspace.clone(),
         name: args.name,
         consistent: args.read.consistent,
     };
     let answer = client.gateways.read(request).await?;
-    let found = One::new(answer.client, String::new(), answer.position);
+    let found = ClientView::new(answer.client, String::new(), answer.position);
     client.out.show(&found)
 }
 
-async fn list(args: ListArgs, client: &Client) -> Result<()> {
+async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
     let request = |page_token| v1::ListClientsRequest {
         workspace: args.workspace(client),
         all_workspaces: args.all_workspaces,
@@ -222,7 +222,7 @@ async fn list(args: ListArgs, client: &Client) -> Result<()> {
     })
 }
 
-async fn rotate(args: RotateArgs, client: &Client) -> Result<()> {
+async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
     let name = args.name;
     let request = v1::RotateClientSecretRequest {
         workspace: client.workspace.clone(),
@@ -243,7 +243,7 @@ async fn rotate(args: RotateArgs, client: &Client) -> Result<()> {
     client.out.show(&rotated)
 }
 
-async fn delete(args: DeleteArgs, client: &Client) -> Result<()> {
+async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
     let request = |name| v1::DeleteClientRequest {
         workspace: client.workspace.clone(),
         name,

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::recovery::{self, BackupArgs, InitArgs, RecoverArgs, RestoreArgs};
 use super::{ReadArgs, settings, voters};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::usage;
 use crate::out::Out;
@@ -18,21 +18,21 @@ use crate::page::{Cell, Tone};
 use crate::view::token::IssuedToken;
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ClusterCommand {
     /// Create a new cluster of one replica, in an empty data directory. Needed once, before the first `serve`.
     Init(InitArgs),
     /// Show members, leader, shard owners and log positions, as one replica reports them.
-    Status(StatusArgs),
+    Status(ClusterStatusArgs),
     /// Remove a replica permanently: its id and its data directory cannot be used again.
     Remove(RemoveArgs),
     /// Create a token that lets one new replica join, for `serve --join-token-file`.
     JoinToken(JoinTokenArgs),
     /// Show or change the settings of the cluster.
     #[command(subcommand)]
-    Settings(settings::Command),
+    Settings(settings::SettingsCommand),
     /// Choose the replicas that vote, instead of the rule for voters.
     #[command(subcommand)]
-    Voters(voters::Command),
+    Voters(voters::VotersCommand),
     /// Write the state of the running cluster to an encrypted file.
     Backup(BackupArgs),
     /// Create a new cluster of one replica from a backup, if the old cluster is lost.
@@ -54,7 +54,7 @@ pub struct JoinTokenArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct StatusArgs {
+pub struct ClusterStatusArgs {
     #[command(flatten)]
     read: ReadArgs,
     /// Show the hash of the replica's state, which is equal on all replicas at the same log position.
@@ -71,7 +71,7 @@ pub struct RemoveArgs {
     yes: bool,
 }
 
-impl Command {
+impl ClusterCommand {
     /// Whether the command works on files only.
     pub fn is_offline(&self) -> bool {
         matches!(self, Self::Init(_) | Self::Restore(_) | Self::Recover(_))
@@ -87,7 +87,7 @@ impl Command {
         }
     }
 
-    pub async fn run(self, client: &Client) -> Result<()> {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Status(args) => status(args, client).await,
             Self::Remove(args) => remove(args, client).await,
@@ -102,7 +102,7 @@ impl Command {
     }
 }
 
-async fn status(args: StatusArgs, client: &Client) -> Result<()> {
+async fn status(args: ClusterStatusArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetClusterStatusRequest {
         consistent: args.read.consistent,
         state_hash: args.state_hash,
@@ -111,15 +111,15 @@ async fn status(args: StatusArgs, client: &Client) -> Result<()> {
 }
 
 /// Shows the cluster, as the first available replica reports it.
-pub(super) async fn ask(client: &Client) -> Result<v1::GetClusterStatusResponse> {
+pub(super) async fn ask(client: &ClientContext) -> Result<v1::GetClusterStatusResponse> {
     let request = v1::GetClusterStatusRequest::default();
     client.gateways.read(request).await
 }
 
-async fn remove(args: RemoveArgs, client: &Client) -> Result<()> {
+async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
     let replica = args.replica;
     if !args.yes {
-        confirm(&format!("Take replica {replica} out for good?"))?;
+        confirm(&format!("Remove replica {replica} permanently?"))?;
     }
     let request = v1::RemoveReplicaRequest { replica };
     let removed = client.gateways.write(request).await?.removed;
@@ -133,7 +133,7 @@ async fn remove(args: RemoveArgs, client: &Client) -> Result<()> {
     client.out.show_as(&result, |page| page.line(text))
 }
 
-async fn join_token(args: JoinTokenArgs, client: &Client) -> Result<()> {
+async fn join_token(args: JoinTokenArgs, client: &ClientContext) -> Result<()> {
     let request = v1::CreateJoinTokenRequest {
         lifetime_secs: args.lifetime.as_millis().div_ceil(1_000),
     };

@@ -13,12 +13,12 @@ Examples:
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct CompletionsArgs {
     /// The shell that loads the script.
     shell: Shell,
 }
 
-impl Args {
+impl CompletionsArgs {
     /// Writes the script.
     pub fn run(self) -> Result<()> {
         let mut script = Vec::new();

@@ -21,7 +21,7 @@ use jiff::Timestamp;
 use crate::exit::usage;
 use crate::gateways::{ClientArgs, absolute};
 use crate::memory;
-use crate::tokens::{Login, Token, TokenReader, secret_file};
+use crate::tokens::{FetchedToken, TokenLogin, TokenReader, secret_file};
 
 /// Examples below the help of `credential`.
 pub const EXAMPLES: &str = "\
@@ -40,29 +40,29 @@ const SECRET: &str = "EVERMINT_CLIENT_SECRET";
 
 /// Credential helpers.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CredentialCommand {
     /// Configure a program to call its helper.
     #[command(subcommand)]
-    Install(install::Command),
+    Install(install::InstallCommand),
     /// Credential helper for git.
-    Git(git::Args),
+    Git(git::GitArgs),
     /// Credential helper for docker.
-    Docker(docker::Args),
+    Docker(docker::DockerArgs),
     /// `credential_process` for AWS tools and SDKs.
-    Aws(Source),
+    Aws(CredentialSource),
     /// Exec credential plugin for kubectl and other Kubernetes clients.
-    Kubectl(Source),
+    Kubectl(CredentialSource),
     /// Executable of an external account for Google's libraries and gcloud.
-    Gcloud(Source),
+    Gcloud(CredentialSource),
     /// Print the token as environment variables.
-    Env(env::Args),
+    Env(env::EnvArgs),
     /// Keep a file up to date with the live token, until SIGTERM.
-    File(file::Args),
+    File(file::FileArgs),
 }
 
 /// The credential to read, and the client that reads it.
 #[derive(clap::Args, Clone, Debug)]
-pub struct Source {
+pub struct CredentialSource {
     /// Name of the provider.
     #[arg(long, value_name = "NAME")]
     provider: String,
@@ -82,7 +82,7 @@ pub struct Source {
     token_file: Option<PathBuf>,
 }
 
-impl Command {
+impl CredentialCommand {
     /// Answers a program, or writes its configuration.
     pub async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
         memory::protect()?;
@@ -100,21 +100,21 @@ impl Command {
     }
 }
 
-impl Source {
+impl CredentialSource {
     fn reader(&self, client: &ClientArgs) -> Result<TokenReader> {
-        let bearer = |file: &PathBuf, client| Login::Bearer {
+        let bearer = |file: &PathBuf, client| TokenLogin::Bearer {
             file: file.clone(),
             client,
         };
         let login = match (&self.token_file, &self.client_id) {
             (Some(file), client) => bearer(file, client.clone()),
-            (None, Some(id)) => Login::Client {
+            (None, Some(id)) => TokenLogin::Client {
                 id: id.clone(),
                 secret: self.secret()?,
             },
             (None, None) => match &client.admin_token_file {
                 Some(file) => bearer(file, None),
-                None => Login::None,
+                None => TokenLogin::None,
             },
         };
         let credential = (self.provider.as_str(), self.credential_key.as_deref());
@@ -131,7 +131,7 @@ impl Source {
         }
     }
 
-    async fn token(&self, client: &ClientArgs) -> Result<Token> {
+    async fn token(&self, client: &ClientArgs) -> Result<FetchedToken> {
         self.reader(client)?.read().await
     }
 

@@ -16,12 +16,12 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::refresh;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::page::{span, wall_ms};
 use crate::proxies;
 use crate::serve;
 use crate::settings::Settings;
-use crate::view::doctor::Findings;
+use crate::view::doctor::CheckResults;
 use crate::view::name;
 use crate::wire;
 
@@ -48,14 +48,14 @@ const CLOCK_MAX_MS: u64 = 1_000;
 
 #[derive(clap::Args, Debug)]
 #[group(skip)]
-pub struct Args {
+pub struct DoctorArgs {
     #[command(flatten)]
-    serve: serve::Args,
+    serve: serve::ServeArgs,
 }
 
-impl Args {
+impl DoctorArgs {
     /// Checks everything, and shows each finding with its remedy.
-    pub async fn run(self, client: &Client) -> Result<ExitCode> {
+    pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         let findings = examine(self.serve.settings(), client).await;
         client.out.show(&findings)?;
         Ok(ExitCode::from(u8::from(findings.has_problem())))
@@ -63,8 +63,8 @@ impl Args {
 }
 
 /// Checks the host, if there are settings, and the cluster.
-pub(super) async fn examine(settings: Result<Settings>, client: &Client) -> Findings {
-    let mut findings = Findings::default();
+pub(super) async fn examine(settings: Result<Settings>, client: &ClientContext) -> CheckResults {
+    let mut findings = CheckResults::default();
     let mut proxies = proxies::of_environment();
     match settings {
         Ok(settings) if is_default(&settings) => {
@@ -95,7 +95,7 @@ fn is_default(settings: &Settings) -> bool {
     *settings == client
 }
 
-async fn host(settings: &Settings, findings: &mut Findings) {
+async fn host(settings: &Settings, findings: &mut CheckResults) {
     match settings.check() {
         Ok(()) => findings.ok("configuration", "the settings fit together"),
         Err(error) => findings.error("configuration", &error, "correct the settings"),
@@ -128,7 +128,7 @@ async fn host(settings: &Settings, findings: &mut Findings) {
     }
 }
 
-fn disk(settings: &Settings, findings: &mut Findings) {
+fn disk(settings: &Settings, findings: &mut CheckResults) {
     let dir = &settings.data_dir;
     let shown = dir.display();
     if !dir.exists() {
@@ -184,7 +184,7 @@ fn slowest_write(dir: &Path) -> Result<Duration> {
 }
 
 /// Returns the certificate in a file that expires first.
-fn certificate(path: &Path, now_ms: u64, findings: &mut Findings) {
+fn certificate(path: &Path, now_ms: u64, findings: &mut CheckResults) {
     let shown = path.display();
     let end = || -> Result<u64> {
         let mut ends = Vec::new();
@@ -223,7 +223,7 @@ async fn connect(address: &str) -> Result<()> {
     Ok(())
 }
 
-async fn cluster(client: &Client, proxies: &Proxies, findings: &mut Findings) {
+async fn cluster(client: &ClientContext, proxies: &Proxies, findings: &mut CheckResults) {
     let asked = wall_ms();
     match super::cluster::ask(client).await {
         Ok(status) => {
@@ -240,7 +240,7 @@ async fn cluster(client: &Client, proxies: &Proxies, findings: &mut Findings) {
     }
 }
 
-fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut Findings) {
+fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
     let voters = status.replicas.iter().filter(|r| r.voter).count();
     let missing: Vec<_> = status
         .replicas
@@ -303,7 +303,7 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut Findings) {
 }
 
 /// `asked` has the times of this host before and after the request.
-fn clocks(status: &v1::GetClusterStatusResponse, asked: (u64, u64), findings: &mut Findings) {
+fn clocks(status: &v1::GetClusterStatusResponse, asked: (u64, u64), findings: &mut CheckResults) {
     let remedy = "run NTP on its host";
     let before = findings.0.len();
     for replica in &status.replicas {
@@ -331,7 +331,7 @@ fn clocks(status: &v1::GetClusterStatusResponse, asked: (u64, u64), findings: &m
     }
 }
 
-async fn issuers(refreshes: &[v1::RefreshStatus], proxies: &Proxies, findings: &mut Findings) {
+async fn issuers(refreshes: &[v1::RefreshStatus], proxies: &Proxies, findings: &mut CheckResults) {
     let mut hosts = BTreeSet::new();
     for refresh in refreshes {
         let url = reqwest::Url::parse(&refresh.token_url).ok();
@@ -382,7 +382,7 @@ async fn issuers(refreshes: &[v1::RefreshStatus], proxies: &Proxies, findings: &
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::view::doctor::Level;
+    use crate::view::doctor::CheckLevel;
 
     const NOW: u64 = 1_784_160_000_000;
 
@@ -407,8 +407,8 @@ mod tests {
     }
 
     /// The worst level that a check finds.
-    fn worst(check: impl FnOnce(&mut Findings)) -> Option<Level> {
-        let mut findings = Findings::default();
+    fn worst(check: impl FnOnce(&mut CheckResults)) -> Option<CheckLevel> {
+        let mut findings = CheckResults::default();
         check(&mut findings);
         findings.0.iter().map(|finding| finding.level).max()
     }
@@ -417,12 +417,18 @@ mod tests {
     fn each_problem_of_a_cluster_is_found() {
         let silent = v1::Health::Silent as i32;
         for (status, level) in [
-            (status(|_| {}), Level::Ok),
-            (status(|s| s.leader = None), Level::Problem),
-            (status(|s| s.tolerated_failures = None), Level::Problem),
-            (status(|s| s.tolerated_failures = Some(0)), Level::Problem),
-            (status(|s| s.unowned_shards = 1), Level::Warning),
-            (status(|s| s.replicas[2].health = silent), Level::Warning),
+            (status(|_| {}), CheckLevel::Ok),
+            (status(|s| s.leader = None), CheckLevel::Problem),
+            (status(|s| s.tolerated_failures = None), CheckLevel::Problem),
+            (
+                status(|s| s.tolerated_failures = Some(0)),
+                CheckLevel::Problem,
+            ),
+            (status(|s| s.unowned_shards = 1), CheckLevel::Warning),
+            (
+                status(|s| s.replicas[2].health = silent),
+                CheckLevel::Warning,
+            ),
         ] {
             assert_eq!(
                 worst(|found| quorum(&status, found)),
@@ -432,9 +438,13 @@ mod tests {
         }
         let wrong = status(|s| s.replicas[1].clock_ahead_ms = Some(-5_000));
         for (status, asked, level) in [
-            (status(|_| {}), (NOW - 5, NOW + 5), Level::Ok),
-            (wrong, (NOW, NOW), Level::Problem),
-            (status(|_| {}), (NOW + 3_000, NOW + 3_010), Level::Warning),
+            (status(|_| {}), (NOW - 5, NOW + 5), CheckLevel::Ok),
+            (wrong, (NOW, NOW), CheckLevel::Problem),
+            (
+                status(|_| {}),
+                (NOW + 3_000, NOW + 3_010),
+                CheckLevel::Warning,
+            ),
         ] {
             assert_eq!(
                 worst(|found| clocks(&status, asked, found)),
@@ -453,9 +463,9 @@ mod tests {
         // rcgen's certificates are valid until 4096.
         let end_ms = 67_090_118_400_000;
         for (now, level) in [
-            (NOW, Level::Ok),
-            (end_ms - CERTIFICATE_MIN_MS / 2, Level::Warning),
-            (end_ms + 86_400_000, Level::Problem),
+            (NOW, CheckLevel::Ok),
+            (end_ms - CERTIFICATE_MIN_MS / 2, CheckLevel::Warning),
+            (end_ms + 86_400_000, CheckLevel::Problem),
         ] {
             assert_eq!(
                 worst(|found| certificate(&path, now, found)),
@@ -466,7 +476,7 @@ mod tests {
         std::fs::write(&path, "nothing").unwrap();
         assert_eq!(
             worst(|found| certificate(&path, NOW, found)),
-            Some(Level::Problem)
+            Some(CheckLevel::Problem)
         );
     }
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use evermint_proto::v1;
 
 use super::wait_until_none;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::advised;
 use crate::out::note;
@@ -23,7 +23,7 @@ pub struct ErasureArgs {
 
 impl ErasureArgs {
     /// Waits, if requested, until the deleted data is purged everywhere.
-    pub(super) async fn wait(&self, done: &Deletions, client: &Client) -> Result<()> {
+    pub(super) async fn wait(&self, done: &Deletions, client: &ClientContext) -> Result<()> {
         let deleted = done.deletions.iter().filter(|d| d.deleted);
         // A revocation needs its data until it has ended.
         let ends = |d: &Deletion| d.revocations.iter().map(|r| r.ended_position).max();
@@ -45,7 +45,7 @@ impl ErasureArgs {
 }
 
 /// Returns the replicas whose logs may contain entries up to `position`.
-async fn lacking(position: u64, client: &Client) -> Result<Option<String>> {
+async fn lacking(position: u64, client: &ClientContext) -> Result<Option<String>> {
     let request = v1::GetClusterStatusRequest::default();
     let status = client.gateways.read(request).await?;
     let replicas = status.replicas.into_iter();

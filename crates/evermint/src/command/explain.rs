@@ -5,7 +5,7 @@ use evermint_proto::json::Date;
 use evermint_proto::v1;
 
 use super::{cluster, refresh};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::exit::advised;
 use crate::view::explain::{Explanation, Explanations};
 
@@ -13,7 +13,7 @@ use crate::view::explain::{Explanation, Explanations};
 const MINTS: u32 = 10;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct ExplainArgs {
     /// The provider's name.
     provider: String,
     /// Key of one credential; all of the provider's if not given.
@@ -21,9 +21,9 @@ pub struct Args {
     credential_key: Option<String>,
 }
 
-impl Args {
+impl ExplainArgs {
     /// Shows the state, the history and the next steps of credentials.
-    pub async fn run(self, client: &Client) -> Result<()> {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         let key = self.credential_key.as_deref().unwrap_or_default();
         let answer = refresh::statuses(client, &self.provider, key, false).await?;
         if answer.refreshes.is_empty() {

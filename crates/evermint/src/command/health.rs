@@ -10,13 +10,13 @@ use crate::gateways::{ClientArgs, Gateways};
 use crate::out;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct HealthArgs {
     /// Check one gRPC service, such as evermint.v1.Bundles; the whole gateway if not given.
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
 }
 
-impl Args {
+impl HealthArgs {
     /// Asks the first reachable gateway.
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
         let gateways = Gateways::new(client)?;
@@ -31,7 +31,7 @@ impl Args {
             ServingStatus::Serving => out::write(&format!("{url} is serving\n")),
             status => Err(advised(
                 format!("{url} answers {}", status.as_str_name()),
-                "`evermint cluster status` on another gateway shows what this one lacks",
+                "`evermint cluster status` on another gateway shows the state of this replica",
             )),
         }
     }

@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 use evermint_proto::v1;
 
 use super::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::out::note;
 
@@ -19,12 +19,12 @@ Examples:
 const LOCAL: &str = "inference.local";
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum InferenceCommand {
     /// Create a route, or replace it. Sandboxes use it if its provider is attached to them.
     #[command(after_help = SET_EXAMPLES)]
-    Set(SetArgs),
+    Set(InferenceSetArgs),
     /// Show a route.
-    Get(GetArgs),
+    Get(InferenceGetArgs),
     /// List the routes of the workspace.
     #[command(visible_alias = "ls")]
     List,
@@ -34,7 +34,7 @@ pub enum Command {
 }
 
 #[derive(Args, Debug)]
-pub struct SetArgs {
+pub struct InferenceSetArgs {
     /// The route's name.
     #[arg(default_value = LOCAL)]
     name: String,
@@ -53,7 +53,7 @@ pub struct SetArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct GetArgs {
+pub struct InferenceGetArgs {
     /// The route's name.
     #[arg(default_value = LOCAL)]
     name: String,
@@ -61,8 +61,8 @@ pub struct GetArgs {
     read: ReadArgs,
 }
 
-impl Command {
-    pub async fn run(self, client: &Client) -> Result<()> {
+impl InferenceCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Set(args) => set(args, client).await,
             Self::Get(args) => get(args, client).await,
@@ -72,7 +72,7 @@ impl Command {
     }
 }
 
-async fn set(args: SetArgs, client: &Client) -> Result<()> {
+async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     let (name, provider) = (args.name.clone(), args.provider.clone());
     let request = v1::SetRouteRequest {
         workspace: client.workspace.clone(),
@@ -95,7 +95,7 @@ async fn set(args: SetArgs, client: &Client) -> Result<()> {
     Ok(())
 }
 
-async fn get(args: GetArgs, client: &Client) -> Result<()> {
+async fn get(args: InferenceGetArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetRouteRequest {
         workspace: client.workspace.clone(),
         name: args.name,
@@ -105,7 +105,7 @@ async fn get(args: GetArgs, client: &Client) -> Result<()> {
 }
 
 /// Every route of the workspace.
-pub(super) async fn all(client: &Client) -> Result<Vec<v1::Route>> {
+pub(super) async fn all(client: &ClientContext) -> Result<Vec<v1::Route>> {
     let request = |page_token| v1::ListRoutesRequest {
         workspace: client.workspace.clone(),
         page_size: PAGE,
@@ -114,14 +114,14 @@ pub(super) async fn all(client: &Client) -> Result<Vec<v1::Route>> {
     all_pages(client, request, |page| (page.routes, page.next_page_token)).await
 }
 
-async fn list(client: &Client) -> Result<()> {
+async fn list(client: &ClientContext) -> Result<()> {
     client.out.show(&v1::ListRoutesResponse {
         routes: all(client).await?,
         next_page_token: String::new(),
     })
 }
 
-async fn delete(args: DeleteArgs, client: &Client) -> Result<()> {
+async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
     let request = |name| v1::DeleteRouteRequest {
         workspace: client.workspace.clone(),
         name,

@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use clap::ValueEnum;
 
 use super::only_key;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::exit::usage;
 use crate::gateways::ClientArgs;
 use crate::out;
@@ -22,7 +22,7 @@ docs/integrations has a page for each system.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct IntegrateArgs {
     /// The other system.
     #[arg(value_enum)]
     system: System,
@@ -54,10 +54,10 @@ enum System {
 }
 
 /// The names in a configuration: address, host and port of the gateway, provider, key and client.
-type Names<'a> = [&'a str; 6];
+type TemplateValues<'a> = [&'a str; 6];
 
 /// The names in the pages.
-const EXAMPLE: Names<'static> = [
+const EXAMPLE: TemplateValues<'static> = [
     "https://evermint.example.com:7443",
     "evermint.example.com",
     "7443",
@@ -81,7 +81,7 @@ impl System {
     }
 
     /// Returns the first code block of the page, with other names.
-    fn configuration(self, names: Names<'_>) -> String {
+    fn configuration(self, names: TemplateValues<'_>) -> String {
         let block = self.page().split("\n```").nth(1).unwrap_or_default();
         let (_, text) = block.split_once('\n').unwrap_or_default();
         // Replace in two steps, so that a new name may contain an example's name.
@@ -94,7 +94,7 @@ impl System {
     }
 }
 
-impl Args {
+impl IntegrateArgs {
     /// Prints the configuration.
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
         let key = match self.credential_key {
@@ -124,7 +124,7 @@ impl Args {
 
 /// The key of the only credential of a provider.
 async fn only_credential(provider: &str, client: &ClientArgs) -> Result<String> {
-    let found = super::provider::one(provider, false, &Client::new(client)?).await?;
+    let found = super::provider::one(provider, false, &ClientContext::new(client)?).await?;
     let credentials = found.provider.unwrap_or_default().credentials;
     only_key(provider, credentials.into_iter().map(|c| c.key))
 }
@@ -133,7 +133,8 @@ async fn only_credential(provider: &str, client: &ClientArgs) -> Result<String> 
 mod tests {
     use super::*;
 
-    const NAMES: Names<'static> = ["https://a.test:17443", "a.test", "17443", "p", "K", "c"];
+    const NAMES: TemplateValues<'static> =
+        ["https://a.test:17443", "a.test", "17443", "p", "K", "c"];
 
     #[test]
     fn each_page_has_a_configuration_that_takes_other_names() {

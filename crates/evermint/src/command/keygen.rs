@@ -23,13 +23,13 @@ opened again.";
 /// Arguments of `keygen`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct KeygenArgs {
     /// File to write, readable by its owner only. An existing file is never replaced.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
 }
 
-impl Args {
+impl KeygenArgs {
     /// Creates the key.
     ///
     /// # Errors
@@ -76,9 +76,9 @@ mod tests {
     fn a_key_is_made_once_and_can_be_read_by_serve() {
         let dir = tempfile::tempdir().unwrap();
         let out = dir.path().join("kek");
-        Args { out: out.clone() }.run().unwrap();
+        KeygenArgs { out: out.clone() }.run().unwrap();
         Kek::from_file(&out, FileAccess::OwnerOnly).unwrap();
-        let error = Args { out }.run().unwrap_err().to_string();
+        let error = KeygenArgs { out }.run().unwrap_err().to_string();
         assert!(error.contains("there already"), "{error}");
     }
 }

@@ -6,7 +6,7 @@ use evermint_proto::v1;
 use serde_json::json;
 
 use super::{ReadArgs, wait_until_none};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::advised;
 
@@ -25,11 +25,11 @@ the data keys under it. `evermint keys status` says when the former one is not n
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
-pub enum Command {
+pub enum KeysCommand {
     /// Show key-encryption keys and data keys by name, and the progress of a rotation.
     Status(ReadArgs),
     /// Create a new data key, and encrypt every secret with it in the background.
-    Rotate(RotateArgs),
+    Rotate(KeysRotateArgs),
     /// Create a new key for signing sandbox tokens. Tokens of the old one stay valid until they expire.
     RotateSigningKey(SigningArgs),
     /// Replace the certificate authority of the replicas during operation.
@@ -51,14 +51,14 @@ pub struct AuthorityArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct RotateArgs {
+pub struct KeysRotateArgs {
     /// Wait until all secrets are encrypted with the new key, at most for this time (default 5m).
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
     wait: Option<Time>,
 }
 
-impl Command {
-    pub async fn run(self, client: &Client) -> Result<()> {
+impl KeysCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Status(args) => client.out.show(&status(client, args.consistent).await?),
             Self::Rotate(args) => rotate(args, client).await,
@@ -68,7 +68,7 @@ impl Command {
     }
 }
 
-async fn rotate_signing_key(args: SigningArgs, client: &Client) -> Result<()> {
+async fn rotate_signing_key(args: SigningArgs, client: &ClientContext) -> Result<()> {
     let revoke = args.revoke;
     let request = v1::RotateSigningKeyRequest { revoke };
     let answer = client.gateways.write(request).await?;
@@ -82,7 +82,7 @@ async fn rotate_signing_key(args: SigningArgs, client: &Client) -> Result<()> {
     client.out.show_as(&result, |page| page.line(text))
 }
 
-async fn replace_authority(args: AuthorityArgs, client: &Client) -> Result<()> {
+async fn replace_authority(args: AuthorityArgs, client: &ClientContext) -> Result<()> {
     client
         .gateways
         .write(v1::ReplaceAuthorityRequest {})
@@ -105,12 +105,15 @@ async fn replace_authority(args: AuthorityArgs, client: &Client) -> Result<()> {
     client.out.show(&authority().await?)
 }
 
-pub(super) async fn status(client: &Client, consistent: bool) -> Result<v1::GetKeyStatusResponse> {
+pub(super) async fn status(
+    client: &ClientContext,
+    consistent: bool,
+) -> Result<v1::GetKeyStatusResponse> {
     let request = v1::GetKeyStatusRequest { consistent };
     client.gateways.read(request).await
 }
 
-async fn rotate(args: RotateArgs, client: &Client) -> Result<()> {
+async fn rotate(args: KeysRotateArgs, client: &ClientContext) -> Result<()> {
     let request = v1::RotateDataKeyRequest {};
     let v1::RotateDataKeyResponse { data_key, position } = client.gateways.write(request).await?;
     if let Some(bound) = args.wait {

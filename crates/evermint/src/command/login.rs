@@ -15,7 +15,7 @@ use evermint_core::profile::refresh::{Plan, RefreshOptions};
 use evermint_core::profile::{Profile, RefreshSpec, TokenUrl};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use evermint_minter::{BrowserLogin, Config, HttpMinter, LoginError, OFFLINE_ACCESS, Web};
+use evermint_minter::{BrowserLogin, Config, HttpMinter, LoginError, OFFLINE_ACCESS, WebClient};
 use evermint_proto::v1;
 use reqwest::Url;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -25,14 +25,14 @@ use tokio::sync::mpsc;
 use super::ListArgs;
 use super::provider::{self, WAIT};
 use super::refresh::statuses;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::gateways::is_loopback;
 use crate::out::note;
 use crate::page::wall_ms;
 use crate::proxies;
-use crate::value::{KeyValue, Reader};
+use crate::value::{KeyValue, ValueReader};
 
 /// Examples of `provider login`.
 pub const EXAMPLES: &str = "\
@@ -124,8 +124,8 @@ struct Prepared {
     has_hidden_secret: bool,
 }
 
-pub async fn login(mut args: LoginArgs, client: &Client) -> Result<ExitCode> {
-    let mut reader = Reader::default();
+pub async fn login(mut args: LoginArgs, client: &ClientContext) -> Result<ExitCode> {
+    let mut reader = ValueReader::default();
     let mut credentials = reader.secret(&args.credential)?;
     let mut config = reader.plain(&args.config)?;
     reader.warn();
@@ -184,7 +184,7 @@ async fn discover(
     config: &mut BTreeMap<String, String>,
     credentials: &mut BTreeMap<String, String>,
 ) -> Result<()> {
-    let web = Web::new(&here()?).context("cannot set up HTTPS")?;
+    let web = WebClient::new(&here()?).context("cannot set up HTTPS")?;
     let issuer = web.issuer_of(server).await.map_err(|problem| {
         advised(
             format!("cannot find the issuer of {server}: {problem}"),
@@ -259,7 +259,7 @@ async fn prepare(
     known: Option<&v1::Provider>,
     config: &BTreeMap<String, String>,
     credentials: &BTreeMap<String, String>,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<Prepared> {
     let kind = match (known, &args.r#type) {
         (Some(known), _) => &known.r#type,
@@ -565,7 +565,7 @@ async fn hand_over(
     is_known: bool,
     config: BTreeMap<String, String>,
     credentials: BTreeMap<String, v1::StaticCredential>,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<ExitCode> {
     let workspace = client.workspace.clone();
     if is_known {

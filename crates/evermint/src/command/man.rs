@@ -15,14 +15,14 @@ Examples:
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct ManArgs {
     /// Directory for all pages, created if necessary. Without it, the first page is written to standard
     /// output.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 
-impl Args {
+impl ManArgs {
     /// Writes the pages.
     pub fn run(self) -> Result<()> {
         let Some(dir) = self.dir else {

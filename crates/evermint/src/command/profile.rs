@@ -10,7 +10,7 @@ use evermint_proto::v1;
 use serde_json::json;
 
 use super::delete_all;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::exit::usage;
 use crate::view::profile::contains;
 
@@ -22,25 +22,25 @@ Examples:
   cat *.yaml | evermint provider profile import --platform";
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ProfileCommand {
     /// List the profiles that the workspace can use, or search them.
     #[command(visible_alias = "ls")]
-    List(ListArgs),
+    List(ProfileListArgs),
     /// Show a profile.
     #[command(visible_alias = "get")]
     Show(ShowArgs),
     /// Write profiles as YAML.
-    Export(ExportArgs),
+    Export(ProfileExportArgs),
     /// Import profiles from YAML: all of them, or none.
     #[command(after_help = EXAMPLES)]
     Import(TextArgs),
     /// Check profiles in YAML, and import nothing.
     Lint(TextArgs),
     /// Replace an imported profile.
-    Update(UpdateArgs),
+    Update(ProfileUpdateArgs),
     /// Delete imported profiles.
     #[command(visible_alias = "rm")]
-    Delete(DeleteArgs),
+    Delete(ProfileDeleteArgs),
 }
 
 #[derive(Args, Clone, Copy, Debug)]
@@ -51,7 +51,7 @@ struct ScopeArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct ListArgs {
+pub struct ProfileListArgs {
     /// Only profiles with this text in their names, description, category, variables or strategies.
     #[arg(value_name = "WORD")]
     word: Option<String>,
@@ -66,7 +66,7 @@ pub struct ShowArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct ExportArgs {
+pub struct ProfileExportArgs {
     /// Their ids or aliases.
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
@@ -86,7 +86,7 @@ pub struct TextArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct UpdateArgs {
+pub struct ProfileUpdateArgs {
     /// A file with one document, whose id selects the profile; - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -98,7 +98,7 @@ pub struct UpdateArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct DeleteArgs {
+pub struct ProfileDeleteArgs {
     /// Ids of the profiles to delete.
     #[arg(required = true, value_name = "ID")]
     ids: Vec<String>,
@@ -106,9 +106,9 @@ pub struct DeleteArgs {
     scope: ScopeArgs,
 }
 
-impl Command {
+impl ProfileCommand {
     /// Returns the exit code, which is 1 if a profile has an error.
-    pub async fn run(self, client: &Client) -> Result<ExitCode> {
+    pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         match self {
             Self::List(args) => list(args, client).await?,
             Self::Show(args) => client.out.show(&one(args.id, client).await?)?,
@@ -123,7 +123,7 @@ impl Command {
 }
 
 /// Returns the profiles that the workspace can use, or only those of the platform.
-pub(super) async fn all(platform: bool, client: &Client) -> Result<Vec<v1::Profile>> {
+pub(super) async fn all(platform: bool, client: &ClientContext) -> Result<Vec<v1::Profile>> {
     let request = v1::ListProfilesRequest {
         workspace: client.workspace.clone(),
         platform,
@@ -131,7 +131,7 @@ pub(super) async fn all(platform: bool, client: &Client) -> Result<Vec<v1::Profi
     Ok(client.gateways.read(request).await?.profiles)
 }
 
-async fn list(args: ListArgs, client: &Client) -> Result<()> {
+async fn list(args: ProfileListArgs, client: &ClientContext) -> Result<()> {
     let mut profiles = all(args.scope.platform, client).await?;
     let word = args.word.unwrap_or_default();
     profiles.retain(|profile| contains(profile, &word));
@@ -139,7 +139,7 @@ async fn list(args: ListArgs, client: &Client) -> Result<()> {
 }
 
 /// Returns the profile with priority for an id or alias.
-pub(super) async fn one(id: String, client: &Client) -> Result<v1::GetProfileResponse> {
+pub(super) async fn one(id: String, client: &ClientContext) -> Result<v1::GetProfileResponse> {
     let request = v1::GetProfileRequest {
         workspace: client.workspace.clone(),
         id,
@@ -147,7 +147,7 @@ pub(super) async fn one(id: String, client: &Client) -> Result<v1::GetProfileRes
     client.gateways.read(request).await
 }
 
-async fn export(args: ExportArgs, client: &Client) -> Result<()> {
+async fn export(args: ProfileExportArgs, client: &ClientContext) -> Result<()> {
     let mut documents = Vec::new();
     for id in args.ids {
         let found = one(id, client).await?.profile;
@@ -160,7 +160,7 @@ async fn export(args: ExportArgs, client: &Client) -> Result<()> {
     })
 }
 
-async fn import(args: TextArgs, client: &Client) -> Result<ExitCode> {
+async fn import(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     let request = v1::ImportProfilesRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,
@@ -171,7 +171,7 @@ async fn import(args: TextArgs, client: &Client) -> Result<ExitCode> {
     Ok(code(answer.imported))
 }
 
-async fn lint(args: TextArgs, client: &Client) -> Result<ExitCode> {
+async fn lint(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     let request = v1::LintProfilesRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,
@@ -182,7 +182,7 @@ async fn lint(args: TextArgs, client: &Client) -> Result<ExitCode> {
     Ok(code(answer.valid))
 }
 
-async fn update(args: UpdateArgs, client: &Client) -> Result<ExitCode> {
+async fn update(args: ProfileUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
     let request = v1::UpdateProfileRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,
@@ -194,7 +194,7 @@ async fn update(args: UpdateArgs, client: &Client) -> Result<ExitCode> {
     Ok(code(answer.updated))
 }
 
-async fn delete(args: DeleteArgs, client: &Client) -> Result<()> {
+async fn delete(args: ProfileDeleteArgs, client: &ClientContext) -> Result<()> {
     let request = |id| v1::DeleteProfileRequest {
         workspace: client.workspace.clone(),
         platform: args.scope.platform,

@@ -9,15 +9,15 @@ use evermint_core::profile::Profile;
 use evermint_proto::v1;
 
 use super::erasure::ErasureArgs;
-use super::revocation::RevokeArgs;
-use super::settle::{End, Line, settle};
+use super::revocation::RevocationRevokeArgs;
+use super::settle::{MintOutcome, ProgressLine, settle};
 use super::{GetArgs, ListArgs, PAGE, all_pages, delete_all, login, profile, refresh, trial};
-use crate::cli::Client;
-use crate::discover::{self, Found, GoogleArgs, Here};
+use crate::cli::ClientContext;
+use crate::discover::{self, Discovered, GoogleArgs, Here};
 use crate::duration::Time;
 use crate::exit::usage;
 use crate::out::note;
-use crate::value::{KeyValue, Reader, end, unique};
+use crate::value::{KeyValue, ValueReader, end, unique};
 
 /// Examples of `provider`.
 pub const EXAMPLES: &str = "\
@@ -58,10 +58,10 @@ has every setting of a refresh.";
 pub(super) const WAIT: Time = Time::secs(60);
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum ProviderCommand {
     /// Register a provider.
     #[command(visible_alias = "add", after_help = CREATE_EXAMPLES)]
-    Create(Box<CreateArgs>),
+    Create(Box<ProviderCreateArgs>),
     /// Log in at the issuer, and store the grant in the cluster. Also renews the login of a provider whose
     /// grant has ended.
     #[command(after_help = login::EXAMPLES)]
@@ -72,23 +72,23 @@ pub enum Command {
     #[command(visible_alias = "ls")]
     List(ListArgs),
     /// Change settings and static credentials; everything else stays.
-    Update(UpdateArgs),
+    Update(ProviderUpdateArgs),
     /// Delete providers with their credentials.
     #[command(visible_alias = "rm")]
-    Delete(DeleteArgs),
+    Delete(ProviderDeleteArgs),
     /// Configure how credentials are minted, and show their status.
     #[command(subcommand)]
-    Refresh(refresh::Command),
+    Refresh(refresh::RefreshCommand),
     /// Show known types of providers, and add your own.
     #[command(subcommand)]
-    Profile(profile::Command),
+    Profile(profile::ProfileCommand),
     /// The same as `provider refresh configure`.
     #[command(after_help = refresh::CONFIGURE_EXAMPLES)]
     RefreshConfig(Box<refresh::ConfigureArgs>),
     /// The same as `provider refresh status`.
-    RefreshStatus(refresh::StatusArgs),
+    RefreshStatus(refresh::RefreshStatusArgs),
     /// The same as `provider refresh rotate`.
-    Rotate(refresh::RotateArgs),
+    Rotate(refresh::RefreshRotateArgs),
     /// Test a provider's credentials without using up single-use material.
     #[command(after_help = trial::EXAMPLES)]
     Test(trial::TestArgs),
@@ -113,7 +113,7 @@ impl NameArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct CreateArgs {
+pub struct ProviderCreateArgs {
     #[command(flatten)]
     name: NameArgs,
     /// Type of the provider: the id or an alias of a profile, such as google-vertex-ai or vertex (see
@@ -193,7 +193,7 @@ impl MintArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct UpdateArgs {
+pub struct ProviderUpdateArgs {
     /// Name within the workspace.
     name: String,
     /// A setting to add or replace (repeatable): KEY=VALUE, or a source as for --credential.
@@ -221,18 +221,18 @@ pub struct UpdateArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct DeleteArgs {
+pub struct ProviderDeleteArgs {
     /// Names within the workspace.
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
     #[command(flatten)]
-    revoke: RevokeArgs,
+    revoke: RevocationRevokeArgs,
     #[command(flatten)]
     erasure: ErasureArgs,
 }
 
-impl Command {
-    pub async fn run(self, client: &Client) -> Result<ExitCode> {
+impl ProviderCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         match self {
             Self::Create(args) => return create(*args, client).await,
             Self::Login(args) => return login::login(*args, client).await,
@@ -278,7 +278,7 @@ fn statics(
 }
 
 /// Returns the cluster's profile for that type, imported or built in.
-pub(super) async fn profile(kind: &str, client: &Client) -> Result<Profile> {
+pub(super) async fn profile(kind: &str, client: &ClientContext) -> Result<Profile> {
     let known = profile::all(false, client).await?;
     let lower = kind.to_ascii_lowercase();
     let is_called = |p: &&v1::Profile| p.id == lower || p.aliases.contains(&lower);
@@ -295,20 +295,20 @@ pub(super) async fn profile(kind: &str, client: &Client) -> Result<Profile> {
     profile.with_context(|| format!("this program cannot read the profile {kind} of the cluster"))
 }
 
-async fn create(args: CreateArgs, client: &Client) -> Result<ExitCode> {
-    let mut reader = Reader::default();
+async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<ExitCode> {
+    let mut reader = ValueReader::default();
     let mut values = reader.secret(&args.credential)?;
     let mut config = reader.plain(&args.config)?;
     let found = match args.google.find()? {
-        Some(grant) => Found {
+        Some(grant) => Discovered {
             origins: vec![grant.origin],
             values: grant.secret,
-            ..Found::default()
+            ..Discovered::default()
         },
         None if args.from_existing => {
             discover::existing(&Here, &profile(&args.r#type, client).await?)?
         }
-        None => Found::default(),
+        None => Discovered::default(),
     };
     for (key, value) in found.values {
         values.entry(key).or_insert(value);
@@ -347,13 +347,13 @@ async fn create(args: CreateArgs, client: &Client) -> Result<ExitCode> {
 pub(super) async fn register(
     request: v1::CreateProviderRequest,
     wait: Option<Time>,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<ExitCode> {
-    let mut line = Line::default();
+    let mut line = ProgressLine::default();
     line.show(&format!("registering {}", request.name));
     let answer = client.gateways.write(request).await?;
     drop(line);
-    let written = Written {
+    let written = WrittenProvider {
         done: "created",
         provider: answer.provider.unwrap_or_default(),
         position: answer.position,
@@ -365,10 +365,10 @@ pub(super) async fn register(
 /// Changes a provider, waits for tokens from new material, and shows it with them.
 pub(super) async fn change(
     request: v1::UpdateProviderRequest,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<ExitCode> {
     let answer = client.gateways.write(request).await?;
-    let written = Written {
+    let written = WrittenProvider {
         done: "updated",
         provider: answer.provider.unwrap_or_default(),
         position: answer.position,
@@ -378,7 +378,7 @@ pub(super) async fn change(
 }
 
 /// A created or changed provider.
-struct Written {
+struct WrittenProvider {
     done: &'static str,
     provider: v1::Provider,
     position: u64,
@@ -386,15 +386,15 @@ struct Written {
     refreshes: Vec<v1::RefreshStatus>,
 }
 
-impl Written {
+impl WrittenProvider {
     /// Waits for the first tokens, and shows the provider with them.
-    async fn finish(mut self, wait: Option<Time>, client: &Client) -> Result<ExitCode> {
+    async fn finish(mut self, wait: Option<Time>, client: &ClientContext) -> Result<ExitCode> {
         let name = self.provider.name.clone();
         let mut missed = Vec::new();
         for status in std::mem::take(&mut self.refreshes) {
             let Some(wait) = wait else { break };
             let (end, newest) = settle(client, &status, self.position, wait).await?;
-            if end != End::Minted {
+            if end != MintOutcome::Minted {
                 missed.push((end, newest.unwrap_or_else(|| status.clone())));
             }
             // The leader has the token, also if another gateway answers.
@@ -431,7 +431,7 @@ impl Written {
 pub(super) async fn one(
     name: &str,
     consistent: bool,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<v1::GetProviderResponse> {
     let request = v1::GetProviderRequest {
         workspace: client.workspace.clone(),
@@ -442,7 +442,7 @@ pub(super) async fn one(
 }
 
 /// Returns every provider of the workspace, or of all workspaces.
-pub(super) async fn all(args: &ListArgs, client: &Client) -> Result<Vec<v1::Provider>> {
+pub(super) async fn all(args: &ListArgs, client: &ClientContext) -> Result<Vec<v1::Provider>> {
     let request = |page_token| v1::ListProvidersRequest {
         workspace: args.workspace(client),
         all_workspaces: args.all_workspaces,
@@ -455,15 +455,15 @@ pub(super) async fn all(args: &ListArgs, client: &Client) -> Result<Vec<v1::Prov
     providers.await
 }
 
-async fn list(args: &ListArgs, client: &Client) -> Result<()> {
+async fn list(args: &ListArgs, client: &ClientContext) -> Result<()> {
     client.out.show(&v1::ListProvidersResponse {
         providers: all(args, client).await?,
         next_page_token: String::new(),
     })
 }
 
-async fn update(args: UpdateArgs, client: &Client) -> Result<ExitCode> {
-    let mut reader = Reader::default();
+async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
+    let mut reader = ValueReader::default();
     let values = reader.secret(&args.credential)?;
     let config = reader.plain(&args.config)?;
     let (credentials, expires_at_ms) = statics(values, args.credential_expires_at)?;
@@ -491,7 +491,7 @@ async fn update(args: UpdateArgs, client: &Client) -> Result<ExitCode> {
     change(request, client).await
 }
 
-async fn delete(args: DeleteArgs, client: &Client) -> Result<ExitCode> {
+async fn delete(args: ProviderDeleteArgs, client: &ClientContext) -> Result<ExitCode> {
     let request = |name| v1::DeleteProviderRequest {
         workspace: client.workspace.clone(),
         name,

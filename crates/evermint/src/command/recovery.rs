@@ -12,7 +12,7 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tonic::Streaming;
 
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::exit::usage;
 use crate::out::Out;
 use crate::page::{Cell, Tone};
@@ -85,7 +85,7 @@ impl ReplicaArgs {
 }
 
 /// Writes a backup of the running cluster.
-pub(super) async fn backup(args: BackupArgs, client: &Client) -> Result<()> {
+pub(super) async fn backup(args: BackupArgs, client: &ClientContext) -> Result<()> {
     if args.out.is_none() && io::stdout().is_terminal() {
         return Err(usage(
             "a backup is binary data: add --out FILE, or redirect standard output",

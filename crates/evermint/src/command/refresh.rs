@@ -15,17 +15,17 @@ use serde_json::json;
 
 use super::erasure::ErasureArgs;
 use super::provider;
-use super::revocation::{self, RevokeArgs};
-use super::settle::{End, settle};
+use super::revocation::{self, RevocationRevokeArgs};
+use super::settle::{MintOutcome, settle};
 use super::{ListArgs, ReadArgs, only_key};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::discover::GoogleArgs;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::out::note;
 use crate::page::Style;
-use crate::value::{KeyValue, Reader, end, moment, unique};
-use crate::view::refresh::One;
+use crate::value::{KeyValue, ValueReader, end, moment, unique};
+use crate::view::refresh::RefreshView;
 use crate::view::{Deletion, Deletions};
 
 /// Examples of `provider refresh configure`.
@@ -47,21 +47,21 @@ Examples:
       --mint-output session_token=AWS_SESSION_TOKEN";
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum RefreshCommand {
     /// Configure how a credential is refreshed, or replace the configuration.
     #[command(visible_alias = "config", after_help = CONFIGURE_EXAMPLES)]
     Configure(Box<ConfigureArgs>),
     /// Show the status of refreshes: verdict, generation, expiry, next mint, owner.
-    Status(StatusArgs),
+    Status(RefreshStatusArgs),
     /// Mint a new token now.
-    Rotate(RotateArgs),
+    Rotate(RefreshRotateArgs),
     /// Delete a refresh with its material; the value is served until it expires.
     #[command(visible_alias = "rm")]
-    Delete(DeleteArgs),
+    Delete(RefreshDeleteArgs),
     /// Show a response of the issuer that could not be read. It may contain a new refresh token.
     Response(ResponseArgs),
     /// Show the results of revocations at issuers (`--revoke`).
-    Revocations(revocation::ListArgs),
+    Revocations(revocation::RevocationListArgs),
 }
 
 #[derive(Args, Debug)]
@@ -138,7 +138,7 @@ pub struct ConfigureArgs {
 }
 
 #[derive(Args, Debug, Default)]
-pub struct StatusArgs {
+pub struct RefreshStatusArgs {
     /// Name of the provider; all providers of the workspace if not given.
     provider: Option<String>,
     /// Key of one credential; all if not given.
@@ -158,7 +158,7 @@ pub struct StatusArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct RotateArgs {
+pub struct RefreshRotateArgs {
     /// The provider's name.
     provider: String,
     /// Key of the credential; may be omitted if the provider has only one refresh.
@@ -187,14 +187,14 @@ pub struct RotateArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct DeleteArgs {
+pub struct RefreshDeleteArgs {
     /// The provider's name.
     provider: String,
     /// The credential whose refresh is deleted.
     #[arg(long, value_name = "KEY")]
     credential_key: String,
     #[command(flatten)]
-    revoke: RevokeArgs,
+    revoke: RevocationRevokeArgs,
     #[command(flatten)]
     erasure: ErasureArgs,
 }
@@ -225,8 +225,8 @@ pub fn replay_policy(text: &str) -> Result<v1::ReplayPolicy> {
     })
 }
 
-impl Command {
-    pub async fn run(self, client: &Client) -> Result<ExitCode> {
+impl RefreshCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         match self {
             Self::Configure(args) => return configure(*args, client).await,
             Self::Status(args) => status(args, client).await?,
@@ -240,11 +240,11 @@ impl Command {
 }
 
 /// Public and secret material of a configuration.
-type Material = (BTreeMap<String, String>, BTreeMap<String, String>);
+type EnteredMaterial = (BTreeMap<String, String>, BTreeMap<String, String>);
 
 impl ConfigureArgs {
-    fn material(&self, strategy: &str) -> Result<Material> {
-        let mut reader = Reader::default();
+    fn material(&self, strategy: &str) -> Result<EnteredMaterial> {
+        let mut reader = ValueReader::default();
         let is_secret = |key: &str| {
             let marked = self.secret_material_key.iter().any(|marked| marked == key);
             marked || knows_as_secret(strategy, key)
@@ -276,7 +276,7 @@ impl ConfigureArgs {
     }
 
     fn request(self, workspace: &str) -> Result<v1::ConfigureRefreshRequest> {
-        let outputs = Reader::default().plain(&self.mint_output)?;
+        let outputs = ValueReader::default().plain(&self.mint_output)?;
         let found = self.google.find()?;
         let strategy = match &found {
             Some(grant) => grant.strategy.to_string(),
@@ -330,7 +330,7 @@ fn knows_as_secret(strategy: &str, material: &str) -> bool {
     })
 }
 
-pub async fn configure(args: ConfigureArgs, client: &Client) -> Result<ExitCode> {
+pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<ExitCode> {
     let wait = args.wait;
     let request = args.request(&client.workspace)?;
     let answer = client.gateways.write(request).await?;
@@ -349,7 +349,7 @@ pub async fn configure(args: ConfigureArgs, client: &Client) -> Result<ExitCode>
     client
         .out
         .say(&format!("refresh of {provider}/{key} configured{next}"))?;
-    client.out.show(&One {
+    client.out.show(&RefreshView {
         outcome: None,
         revocations: Vec::new(),
         refresh: status,
@@ -360,7 +360,7 @@ pub async fn configure(args: ConfigureArgs, client: &Client) -> Result<ExitCode>
 
 /// Waits for the mint that was requested at `position`, and shows its outcome.
 async fn await_mint(
-    client: &Client,
+    client: &ClientContext,
     status: v1::RefreshStatus,
     position: u64,
     wait: Time,
@@ -368,7 +368,7 @@ async fn await_mint(
 ) -> Result<ExitCode> {
     let started = Instant::now();
     let (end, newest) = settle(client, &status, position, wait).await?;
-    let revocations = match revoke && end == End::Minted {
+    let revocations = match revoke && end == MintOutcome::Minted {
         true => {
             let left = wait.get().saturating_sub(started.elapsed());
             revocation::ended(position, Some(Time::millis(millis(left))), client).await?
@@ -378,7 +378,7 @@ async fn await_mint(
     let refresh = newest.unwrap_or(status);
     let name = format!("{}/{}", refresh.provider, refresh.credential_key);
     client.out.say(&end.told(&name, wait))?;
-    client.out.show(&One {
+    client.out.show(&RefreshView {
         outcome: Some(end.as_str()),
         revocations,
         refresh,
@@ -388,7 +388,7 @@ async fn await_mint(
 }
 
 pub(super) async fn statuses(
-    client: &Client,
+    client: &ClientContext,
     provider: &str,
     key: &str,
     consistent: bool,
@@ -402,7 +402,10 @@ pub(super) async fn statuses(
     client.gateways.read(request).await
 }
 
-async fn gather(args: &StatusArgs, client: &Client) -> Result<v1::GetRefreshStatusResponse> {
+async fn gather(
+    args: &RefreshStatusArgs,
+    client: &ClientContext,
+) -> Result<v1::GetRefreshStatusResponse> {
     let names: Vec<String> = match &args.provider {
         Some(name) => vec![name.clone()],
         None => {
@@ -424,11 +427,13 @@ async fn gather(args: &StatusArgs, client: &Client) -> Result<v1::GetRefreshStat
 }
 
 /// Returns all refreshes of the workspace.
-pub(super) async fn all(client: &Client) -> Result<Vec<v1::RefreshStatus>> {
-    Ok(gather(&StatusArgs::default(), client).await?.refreshes)
+pub(super) async fn all(client: &ClientContext) -> Result<Vec<v1::RefreshStatus>> {
+    Ok(gather(&RefreshStatusArgs::default(), client)
+        .await?
+        .refreshes)
 }
 
-pub async fn status(args: StatusArgs, client: &Client) -> Result<()> {
+pub async fn status(args: RefreshStatusArgs, client: &ClientContext) -> Result<()> {
     let Some(every) = args.watch else {
         return client.out.show(&gather(&args, client).await?);
     };
@@ -445,7 +450,11 @@ pub async fn status(args: StatusArgs, client: &Client) -> Result<()> {
 }
 
 /// Returns the given credential, or the only one of the provider with a refresh.
-async fn key_or_only(client: &Client, provider: &str, key: Option<String>) -> Result<String> {
+async fn key_or_only(
+    client: &ClientContext,
+    provider: &str,
+    key: Option<String>,
+) -> Result<String> {
     match key {
         Some(key) => Ok(key),
         None => {
@@ -455,7 +464,7 @@ async fn key_or_only(client: &Client, provider: &str, key: Option<String>) -> Re
     }
 }
 
-pub async fn rotate(args: RotateArgs, client: &Client) -> Result<ExitCode> {
+pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<ExitCode> {
     let credential_key = key_or_only(client, &args.provider, args.credential_key).await?;
     let request = v1::RotateCredentialRequest {
         workspace: client.workspace.clone(),
@@ -471,7 +480,7 @@ pub async fn rotate(args: RotateArgs, client: &Client) -> Result<ExitCode> {
     }
     let (provider, key) = (&status.provider, &status.credential_key);
     client.out.say(&format!("{provider}/{key} is due now"))?;
-    client.out.show(&One {
+    client.out.show(&RefreshView {
         outcome: Some("due"),
         revocations: Vec::new(),
         refresh: status,
@@ -481,7 +490,7 @@ pub async fn rotate(args: RotateArgs, client: &Client) -> Result<ExitCode> {
 }
 
 /// Asks one gateway after the other: only the replica that received the response has it.
-async fn response(args: ResponseArgs, client: &Client) -> Result<()> {
+async fn response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
     let credential_key = key_or_only(client, &args.provider, args.credential_key).await?;
     let request = v1::GetUnreadResponseRequest {
         workspace: client.workspace.clone(),
@@ -512,7 +521,7 @@ async fn response(args: ResponseArgs, client: &Client) -> Result<()> {
     ))
 }
 
-async fn delete(args: DeleteArgs, client: &Client) -> Result<ExitCode> {
+async fn delete(args: RefreshDeleteArgs, client: &ClientContext) -> Result<ExitCode> {
     let name = format!("{}/{}", args.provider, args.credential_key);
     let request = v1::DeleteRefreshRequest {
         workspace: client.workspace.clone(),

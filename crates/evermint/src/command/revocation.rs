@@ -9,7 +9,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::revocation::State;
 use tokio::time::Instant;
 
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::NO_OUTCOME;
 
@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Options of delete commands.
 #[derive(Args, Debug)]
-pub struct RevokeArgs {
+pub struct RevocationRevokeArgs {
     /// Also let the issuer revoke the grant and the token (RFC 7009), with a limited number of tries. The
     /// token is not served any more.
     #[arg(long)]
@@ -36,13 +36,13 @@ pub struct RevokeArgs {
     wait: Option<Time>,
 }
 
-impl RevokeArgs {
+impl RevocationRevokeArgs {
     /// Returns the revocations that the command at `position` requested, with their results; waits for their
     /// ends if requested.
     pub(super) async fn outcome(
         &self,
         position: u64,
-        client: &Client,
+        client: &ClientContext,
     ) -> Result<Vec<v1::Revocation>> {
         match self.revoke {
             true => ended(position, self.wait, client).await,
@@ -66,7 +66,7 @@ impl RevokeArgs {
 pub(super) async fn ended(
     position: u64,
     bound: Option<Time>,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<Vec<v1::Revocation>> {
     let deadline = Instant::now() + bound.map_or(Duration::ZERO, Time::get);
     loop {
@@ -88,7 +88,7 @@ pub(super) async fn ended(
 async fn list(
     provider: &str,
     position: u64,
-    client: &Client,
+    client: &ClientContext,
 ) -> Result<v1::ListRevocationsResponse> {
     let request = v1::ListRevocationsRequest {
         workspace: client.workspace.clone(),
@@ -99,12 +99,12 @@ async fn list(
 }
 
 #[derive(Args, Debug)]
-pub struct ListArgs {
+pub struct RevocationListArgs {
     /// Name of the provider, which may be deleted; all of the workspace if not given.
     provider: Option<String>,
 }
 
-pub(super) async fn show(args: ListArgs, client: &Client) -> Result<()> {
+pub(super) async fn show(args: RevocationListArgs, client: &ClientContext) -> Result<()> {
     let answer = list(args.provider.as_deref().unwrap_or_default(), 0, client).await?;
     client.out.show(&answer)
 }

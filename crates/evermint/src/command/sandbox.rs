@@ -13,24 +13,24 @@ use super::client::claim;
 use super::{
     DeleteArgs, GetArgs, ListArgs, PAGE, ReadArgs, all_pages, delete_all, inference, token,
 };
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::gateways::explain;
 use crate::out::note;
 use crate::value::unique;
 use crate::view::bundle::Bundle;
-use crate::view::environment::Environment;
+use crate::view::environment::EnvironmentView;
 
 /// Pause between attempts to follow a bundle again.
 const RESUME: Duration = Duration::from_millis(500);
 /// How long following a bundle is tried again.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum SandboxCommand {
     /// Register a sandbox.
     #[command(visible_alias = "add")]
-    Create(CreateArgs),
+    Create(SandboxCreateArgs),
     /// Show a sandbox.
     Get(GetArgs),
     /// List sandboxes.
@@ -53,11 +53,11 @@ pub enum Command {
     /// Create a token for a sandbox, which can read only its own bundle with it.
     Token(token::IssueArgs),
     /// Make all existing tokens of a sandbox invalid.
-    Revoke(token::RevokeArgs),
+    Revoke(token::TokenRevokeArgs),
 }
 
 #[derive(Args, Debug)]
-pub struct CreateArgs {
+pub struct SandboxCreateArgs {
     /// Name within the workspace.
     name: String,
     /// A provider to attach (repeatable).
@@ -126,8 +126,8 @@ pub struct WatchArgs {
     count: Option<u64>,
 }
 
-impl Command {
-    pub async fn run(self, client: &Client) -> Result<()> {
+impl SandboxCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Create(args) => create(args, client).await,
             Self::Get(args) => get(args, client).await,
@@ -144,7 +144,7 @@ impl Command {
     }
 }
 
-async fn create(args: CreateArgs, client: &Client) -> Result<()> {
+async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
     let done = format!("sandbox {} created", args.name);
     let claims = unique(args.claim)?;
     let request = v1::CreateSandboxRequest {
@@ -162,7 +162,7 @@ async fn create(args: CreateArgs, client: &Client) -> Result<()> {
     client.out.show(&answer)
 }
 
-async fn get(args: GetArgs, client: &Client) -> Result<()> {
+async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetSandboxRequest {
         workspace: client.workspace.clone(),
         name: args.name,
@@ -171,7 +171,7 @@ async fn get(args: GetArgs, client: &Client) -> Result<()> {
     client.out.show(&client.gateways.read(request).await?)
 }
 
-async fn list(args: ListArgs, client: &Client) -> Result<()> {
+async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
     let request = |page_token| v1::ListSandboxesRequest {
         workspace: args.workspace(client),
         all_workspaces: args.all_workspaces,
@@ -187,7 +187,7 @@ async fn list(args: ListArgs, client: &Client) -> Result<()> {
     })
 }
 
-async fn delete(args: DeleteArgs, client: &Client) -> Result<()> {
+async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {
     let request = |name| v1::DeleteSandboxRequest {
         workspace: client.workspace.clone(),
         name,
@@ -198,7 +198,7 @@ async fn delete(args: DeleteArgs, client: &Client) -> Result<()> {
     client.out.show(&deleted.await?)
 }
 
-async fn attach(args: AttachArgs, client: &Client) -> Result<()> {
+async fn attach(args: AttachArgs, client: &ClientContext) -> Result<()> {
     let (sandbox, provider) = (args.sandbox.clone(), args.provider.clone());
     let request = v1::AttachProviderRequest {
         workspace: client.workspace.clone(),
@@ -214,7 +214,7 @@ async fn attach(args: AttachArgs, client: &Client) -> Result<()> {
     client.out.show(&answer)
 }
 
-async fn detach(args: AttachArgs, client: &Client) -> Result<()> {
+async fn detach(args: AttachArgs, client: &ClientContext) -> Result<()> {
     let (sandbox, provider) = (args.sandbox.clone(), args.provider.clone());
     let request = v1::DetachProviderRequest {
         workspace: client.workspace.clone(),
@@ -233,7 +233,7 @@ async fn detach(args: AttachArgs, client: &Client) -> Result<()> {
     client.out.show(&answer)
 }
 
-async fn bundle(args: BundleArgs, client: &Client) -> Result<()> {
+async fn bundle(args: BundleArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetBundleRequest {
         sandbox: args.sandbox,
         workspace: client.workspace.clone(),
@@ -263,7 +263,7 @@ async fn bundle(args: BundleArgs, client: &Client) -> Result<()> {
 
 /// Registers a sandbox if the workspace has none yet, with the providers of all routes, so that a new user
 /// sees a bundle. Later, an unknown name is an error.
-async fn register_first(name: &str, client: &Client) -> Result<bool> {
+async fn register_first(name: &str, client: &ClientContext) -> Result<bool> {
     let request = v1::ListSandboxesRequest {
         workspace: client.workspace.clone(),
         page_size: 1,
@@ -293,7 +293,7 @@ async fn register_first(name: &str, client: &Client) -> Result<bool> {
     Ok(true)
 }
 
-async fn environment(args: EnvironmentArgs, client: &Client) -> Result<()> {
+async fn environment(args: EnvironmentArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetBundleRequest {
         sandbox: args.sandbox,
         workspace: client.workspace.clone(),
@@ -302,11 +302,11 @@ async fn environment(args: EnvironmentArgs, client: &Client) -> Result<()> {
     };
     let answer = client.gateways.read(request).await?;
     let bundle = answer.bundle.unwrap_or_default();
-    let shown = Environment::new(bundle, answer.server_time_ms, args.reveal);
+    let shown = EnvironmentView::new(bundle, answer.server_time_ms, args.reveal);
     client.out.show(&shown)
 }
 
-async fn watch(args: WatchArgs, client: &Client) -> Result<()> {
+async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
     let mut request = v1::WatchBundleRequest {
         sandbox: args.sandbox,
         workspace: client.workspace.clone(),
@@ -326,7 +326,7 @@ async fn watch(args: WatchArgs, client: &Client) -> Result<()> {
             (Ok(stream), _) => stream,
             (Err(error), _) if spent => return Err(error),
             // The cluster may be restarting.
-            (Err(error), Some(at)) if at.elapsed() < PATIENCE => {
+            (Err(error), Some(at)) if at.elapsed() < TIMEOUT => {
                 note(&format!("{error:#}; trying again"));
                 tokio::time::sleep(RESUME).await;
                 continue;
@@ -378,8 +378,11 @@ async fn watch(args: WatchArgs, client: &Client) -> Result<()> {
                 return Err(explain(&url, &status));
             }
             // This gateway is gone, or cannot serve any more: continue with the next one.
-            Some(status) => note(&format!("{url}: {}; going on elsewhere", status.message())),
-            None => note(&format!("{url} ended the stream; going on elsewhere")),
+            Some(status) => note(&format!(
+                "{url}: {}; trying another replica",
+                status.message()
+            )),
+            None => note(&format!("{url} ended the stream; trying another replica")),
         }
         client.gateways.turn();
         tokio::time::sleep(RESUME).await;

@@ -6,27 +6,27 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 use evermint_proto::v1;
 
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::exit::usage;
 use crate::settings::cluster_setting;
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum SettingsCommand {
     /// Show the settings of the cluster.
     Get,
     /// Change some settings: all of the given ones, or none.
-    Set(SetArgs),
+    Set(SettingsSetArgs),
 }
 
 #[derive(Args, Debug)]
-pub struct SetArgs {
+pub struct SettingsSetArgs {
     /// Settings and their new values, such as ticket_margin=20s or audit_retention=50000.
     #[arg(required = true, value_name = "SETTING=VALUE")]
     changes: Vec<String>,
 }
 
-impl Command {
-    pub(super) async fn run(self, client: &Client) -> Result<()> {
+impl SettingsCommand {
+    pub(super) async fn run(self, client: &ClientContext) -> Result<()> {
         let settings = match self {
             Self::Get => {
                 let request = v1::GetClusterStatusRequest::default();
@@ -48,7 +48,7 @@ impl Command {
 fn changes(given: &[String]) -> Result<BTreeMap<String, u64>> {
     let mut changes = BTreeMap::new();
     for change in given {
-        let wrong = || usage(format!("{change:?} is no SETTING=VALUE"));
+        let wrong = || usage(format!("{change:?} is not in the form SETTING=VALUE"));
         let (name, value) = change.split_once('=').ok_or_else(wrong)?;
         let (name, value) = cluster_setting(name, value)?;
         if changes.insert(name, value).is_some() {

@@ -8,7 +8,7 @@ use anyhow::Result;
 use evermint_proto::v1;
 
 use super::refresh::statuses;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::NO_OUTCOME;
 use crate::page::span;
@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// The outcome of a requested mint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum MintOutcome {
     /// A value is committed.
     Minted,
     /// The mint failed.
@@ -31,7 +31,7 @@ pub(super) enum End {
     Due,
 }
 
-impl End {
+impl MintOutcome {
     /// The name in JSON.
     pub(super) fn as_str(self) -> &'static str {
         match self {
@@ -90,13 +90,13 @@ impl End {
 /// Waits at most `bound` for the mint that was requested at `position`, and shows the progress on a terminal. `requested`
 /// is the status after the request. Returns the newest status, if the refresh still exists.
 pub(super) async fn settle(
-    client: &Client,
+    client: &ClientContext,
     requested: &v1::RefreshStatus,
     position: u64,
     bound: Time,
-) -> Result<(End, Option<v1::RefreshStatus>)> {
+) -> Result<(MintOutcome, Option<v1::RefreshStatus>)> {
     let started = Instant::now();
-    let mut line = Line::default();
+    let mut line = ProgressLine::default();
     let mut newest = None;
     loop {
         let (provider, key) = (&requested.provider, &requested.credential_key);
@@ -104,16 +104,16 @@ pub(super) async fn settle(
         // Replicas that are behind do not know the request yet.
         if answer.position >= position {
             let Some(status) = answer.refreshes.into_iter().next() else {
-                return Ok((End::Voided, newest));
+                return Ok((MintOutcome::Voided, newest));
             };
-            if let Some(end) = End::of(&status, requested.authorization_epoch) {
+            if let Some(end) = MintOutcome::of(&status, requested.authorization_epoch) {
                 return Ok((end, Some(status)));
             }
             newest = Some(status);
         }
         let elapsed = started.elapsed();
         if elapsed >= bound.get() {
-            return Ok((End::Due, newest));
+            return Ok((MintOutcome::Due, newest));
         }
         line.show(&progress(newest.as_ref(), elapsed));
         tokio::time::sleep(LOOK_EVERY.min(bound.get() - elapsed)).await;
@@ -131,11 +131,11 @@ fn progress(status: Option<&v1::RefreshStatus>, elapsed: Duration) -> String {
 
 /// A line on standard error that is overwritten, if that is a terminal.
 #[derive(Default)]
-pub(super) struct Line {
+pub(super) struct ProgressLine {
     shown: bool,
 }
 
-impl Line {
+impl ProgressLine {
     pub(super) fn show(&mut self, text: &str) {
         let mut stderr = std::io::stderr().lock();
         if stderr.is_terminal() {
@@ -146,7 +146,7 @@ impl Line {
     }
 }
 
-impl Drop for Line {
+impl Drop for ProgressLine {
     fn drop(&mut self) {
         if self.shown {
             let _ = write!(std::io::stderr().lock(), "\r\x1b[K");
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wish_ends_with_the_first_ticket_that_was_granted_for_it() {
+    fn a_request_ends_with_the_first_ticket_that_was_granted_for_it() {
         use v1::Reason::{Due, First, Retry, Rotate};
         for (status, end) in [
             (status(Rotate, None, 0), None),
@@ -181,19 +181,22 @@ mod tests {
             (status(Retry, Some(Rotate), 0), None),
             (status(First, None, 0), None),
             (status(Retry, Some(First), 3), None),
-            (status(Due, None, 0), Some(End::Minted)),
+            (status(Due, None, 0), Some(MintOutcome::Minted)),
             // The next mint is running already.
-            (status(Retry, Some(Due), 0), Some(End::Minted)),
-            (status(Retry, None, 1), Some(End::Failed)),
-            (status(Retry, Some(Retry), 1), Some(End::Failed)),
+            (status(Retry, Some(Due), 0), Some(MintOutcome::Minted)),
+            (status(Retry, None, 1), Some(MintOutcome::Failed)),
+            (status(Retry, Some(Retry), 1), Some(MintOutcome::Failed)),
         ] {
-            assert_eq!(End::of(&status, 7), end, "{status:?}");
+            assert_eq!(MintOutcome::of(&status, 7), end, "{status:?}");
         }
-        assert_eq!(End::of(&status(Due, None, 0), 8), Some(End::Voided));
+        assert_eq!(
+            MintOutcome::of(&status(Due, None, 0), 8),
+            Some(MintOutcome::Voided)
+        );
         let doubt = v1::RefreshStatus {
             doubt: Some(v1::Doubt::default()),
             ..status(Rotate, None, 0)
         };
-        assert_eq!(End::of(&doubt, 7), Some(End::InDoubt));
+        assert_eq!(MintOutcome::of(&doubt, 7), Some(MintOutcome::InDoubt));
     }
 }

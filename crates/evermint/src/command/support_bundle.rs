@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::{cluster, doctor, keys, refresh};
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::out;
 use crate::page::wall_ms;
 use crate::serve;
@@ -35,12 +35,12 @@ const METRICS: Duration = Duration::from_secs(5);
 
 #[derive(clap::Args, Debug)]
 #[group(skip)]
-pub struct Args {
+pub struct SupportBundleArgs {
     /// The archive to write, which must not exist.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
-    serve: serve::Args,
+    serve: serve::ServeArgs,
 }
 
 /// A tar archive. A part that cannot be read is replaced by its error.
@@ -66,9 +66,9 @@ impl Archive {
     }
 }
 
-impl Args {
+impl SupportBundleArgs {
     /// Writes the archive.
-    pub async fn run(self, client: &Client) -> Result<()> {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
         let cannot = || format!("cannot write {}", self.out.display());
         let file = File::create_new(&self.out).with_context(cannot)?;
         let encoder = GzEncoder::new(file, Compression::default());
@@ -130,7 +130,7 @@ async fn metrics(settings: &Settings) -> Result<String> {
     Ok(answer.text().await?)
 }
 
-async fn audit(client: &Client) -> Result<v1::ListAuditResponse> {
+async fn audit(client: &ClientContext) -> Result<v1::ListAuditResponse> {
     let request = v1::ListAuditRequest {
         limit: AUDIT,
         newest: true,

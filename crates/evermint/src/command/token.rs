@@ -7,7 +7,7 @@ use clap::Args;
 use evermint_proto::v1;
 use serde_json::json;
 
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::value::read_file;
 use crate::view::token::IssuedToken;
@@ -30,12 +30,12 @@ pub struct IssueArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct RevokeArgs {
+pub struct TokenRevokeArgs {
     /// The sandbox's name.
     sandbox: String,
 }
 
-pub(super) async fn issue(args: IssueArgs, client: &Client) -> Result<()> {
+pub(super) async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()> {
     let certificate = args.certificate.as_deref().map(read_file).transpose()?;
     let request = v1::IssueSandboxTokenRequest {
         workspace: client.workspace.clone(),
@@ -49,7 +49,7 @@ pub(super) async fn issue(args: IssueArgs, client: &Client) -> Result<()> {
     client.out.show(&token)
 }
 
-pub(super) async fn revoke(args: RevokeArgs, client: &Client) -> Result<()> {
+pub(super) async fn revoke(args: TokenRevokeArgs, client: &ClientContext) -> Result<()> {
     let request = v1::RevokeSandboxTokensRequest {
         workspace: client.workspace.clone(),
         sandbox: args.sandbox,

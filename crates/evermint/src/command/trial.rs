@@ -7,7 +7,7 @@ use clap::Args;
 use evermint_proto::v1;
 
 use super::provider;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::advised;
 use crate::view::trial::{Many, Trial};
@@ -19,7 +19,7 @@ Examples:
   evermint provider test vertex --credential-key VERTEX_AI_TOKEN -o json
   evermint provider test vertex --explain
 
-Opens the material on a replica, asks the token endpoint for a sign of life and, for strategies that
+Opens the material on a replica, checks that the token endpoint is reachable and, for strategies that
 consume nothing, mints once and throws the token away. A refresh token is never sent: it may be for
 single use. Changes nothing. The exit code is 1 if a step failed.";
 
@@ -38,7 +38,7 @@ pub struct TestArgs {
     timeout: Time,
 }
 
-pub async fn test(args: TestArgs, client: &Client) -> Result<ExitCode> {
+pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
     let keys = match args.credential_key {
         Some(key) => vec![key],
         None => keys(client, &args.provider).await?,
@@ -67,7 +67,7 @@ pub async fn test(args: TestArgs, client: &Client) -> Result<ExitCode> {
 }
 
 /// The keys of a provider's credentials.
-async fn keys(client: &Client, name: &str) -> Result<Vec<String>> {
+async fn keys(client: &ClientContext, name: &str) -> Result<Vec<String>> {
     let found = provider::one(name, false, client).await?.provider;
     let credentials = found.unwrap_or_default().credentials;
     if credentials.is_empty() {

@@ -8,20 +8,20 @@ use evermint_proto::v1;
 use serde_json::json;
 
 use super::cluster::confirm;
-use crate::cli::Client;
+use crate::cli::ClientContext;
 use crate::out::note;
 use crate::view::cluster::list;
 
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum VotersCommand {
     /// Choose exactly these replicas as voters. A lost voter is not replaced any more.
-    Set(SetArgs),
+    Set(VotersSetArgs),
     /// Let the cluster choose the voters again.
     Auto,
 }
 
 #[derive(Args, Debug)]
-pub struct SetArgs {
+pub struct VotersSetArgs {
     /// Ids of the replicas.
     #[arg(required = true, value_name = "REPLICA")]
     replicas: Vec<u64>,
@@ -30,8 +30,8 @@ pub struct SetArgs {
     yes: bool,
 }
 
-impl Command {
-    pub(super) async fn run(self, client: &Client) -> Result<()> {
+impl VotersCommand {
+    pub(super) async fn run(self, client: &ClientContext) -> Result<()> {
         let voters = match self {
             Self::Auto => BTreeSet::new(),
             Self::Set(args) => {

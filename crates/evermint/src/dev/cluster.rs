@@ -12,7 +12,7 @@ use evermint_core::settings::Settings as ClusterSettings;
 use crate::command::keygen;
 use crate::duration::Time;
 use crate::settings::Settings;
-use crate::wire::Replica;
+use crate::wire::RunningReplica;
 
 /// Replicas of the cluster.
 const REPLICAS: usize = 3;
@@ -20,14 +20,14 @@ const REPLICAS: usize = 3;
 const FORM: Duration = Duration::from_secs(60);
 
 /// A replica of the cluster, running or killed.
-pub(super) struct Member {
+pub(super) struct DemoReplica {
     settings: Settings,
     pub(super) id: ReplicaId,
-    running: Option<Replica>,
+    running: Option<RunningReplica>,
     killed: Option<Instant>,
 }
 
-impl Member {
+impl DemoReplica {
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
     }
@@ -44,12 +44,12 @@ impl Member {
 }
 
 /// The replicas.
-pub(super) struct Cluster {
+pub(super) struct DemoCluster {
     /// In the order of their ids.
-    pub(super) members: Vec<Member>,
+    pub(super) members: Vec<DemoReplica>,
 }
 
-impl Cluster {
+impl DemoCluster {
     /// Starts the replicas with their data below `home`, and waits until all of them vote.
     pub(super) async fn start(home: &Path) -> Result<Self> {
         let kek_file = home.join("kek");
@@ -68,10 +68,10 @@ impl Cluster {
                 admin_listen,
                 ..settings()
             };
-            let replica = Box::pin(Replica::start(settings.clone()))
+            let replica = Box::pin(RunningReplica::start(settings.clone()))
                 .await
                 .with_context(|| format!("replica {} does not start", i + 1))?;
-            anyhow::Ok(Member {
+            anyhow::Ok(DemoReplica {
                 settings,
                 id: replica.node.identity().0,
                 running: Some(replica),
@@ -108,15 +108,15 @@ impl Cluster {
 
     /// The URLs of all APIs.
     pub(super) fn urls(&self) -> Vec<String> {
-        self.members.iter().map(Member::url).collect()
+        self.members.iter().map(DemoReplica::url).collect()
     }
 
-    fn running(&self) -> impl Iterator<Item = &Replica> {
+    fn running(&self) -> impl Iterator<Item = &RunningReplica> {
         self.members.iter().filter_map(|m| m.running.as_ref())
     }
 
     /// The running replica with the newest state; one that knows a leader, if any does.
-    pub(super) fn newest(&self) -> Option<&Replica> {
+    pub(super) fn newest(&self) -> Option<&RunningReplica> {
         self.running()
             .max_by_key(|r| (r.node.state().meta.position, r.raft().leader.is_some()))
     }
@@ -140,7 +140,7 @@ impl Cluster {
         for member in &mut self.members {
             if member.killed.is_some_and(|at| at.elapsed() >= down) {
                 let settings = member.settings.clone();
-                let replica = Box::pin(Replica::start(settings))
+                let replica = Box::pin(RunningReplica::start(settings))
                     .await
                     .with_context(|| format!("replica {} does not start again", member.id))?;
                 member.running = Some(replica);

@@ -7,7 +7,7 @@ use evermint_core::state::State;
 use evermint_issuer::History;
 
 use super::model_calls::Counts;
-use super::setup::{ACCOUNTS, Account};
+use super::setup::{ACCOUNTS, DemoAccount};
 use crate::page::{Cell, Page, Tone};
 
 /// Refreshes of each credential that have to follow the first kill.
@@ -29,14 +29,13 @@ impl Generations {
 /// The results that are checked at the end.
 #[derive(Clone, Debug)]
 pub(super) struct Results {
-    rows: Vec<Row>,
+    rows: Vec<CredentialResult>,
     calls: Counts,
     kills: u64,
 }
 
-/// One credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
+struct CredentialResult {
     name: String,
     /// Mints that the cluster committed.
     generations: u64,
@@ -143,7 +142,7 @@ impl Results {
     }
 }
 
-fn find<'a>(state: &'a State, account: &Account) -> Option<&'a Credential> {
+fn find<'a>(state: &'a State, account: &DemoAccount) -> Option<&'a Credential> {
     let name = Name::new(account.provider).ok()?;
     let provider = state.provider_named(&Workspace::default_workspace(), &name)?;
     let id = CredentialId {
@@ -155,15 +154,15 @@ fn find<'a>(state: &'a State, account: &Account) -> Option<&'a Credential> {
 
 fn row(
     history: &History,
-    account: &Account,
+    account: &DemoAccount,
     credential: Option<&Credential>,
     at_kill: Option<u64>,
-) -> Row {
+) -> CredentialResult {
     let client = account.provider;
     let generations = credential.map_or(0, |c| c.generation.0);
     let overlaps = history.overlaps();
     let issued = history.of(client).filter(|r| r.status == Some(200));
-    Row {
+    CredentialResult {
         name: format!("{client}/{}", account.key),
         generations,
         after_kill: at_kill.map_or(0, |at| generations.saturating_sub(at)),
@@ -182,7 +181,7 @@ mod tests {
     use super::*;
 
     fn good() -> Results {
-        let row = Row {
+        let row = CredentialResult {
             name: "model-api/MODEL_TOKEN".into(),
             generations: 5,
             after_kill: 3,

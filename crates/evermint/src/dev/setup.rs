@@ -23,23 +23,23 @@ const TOKEN_LIFETIME: Duration = Duration::from_secs(15);
 const GRACE: Duration = Duration::from_secs(30);
 
 /// A credential of the demonstration. Its client id at the issuer is the provider's name.
-pub(super) struct Account {
+pub(super) struct DemoAccount {
     pub(super) provider: &'static str,
     pub(super) key: &'static str,
     strategy: Strategy,
 }
 
 /// The account of the model API, with refresh tokens that rotate.
-const MODEL: Account = Account {
+const MODEL: DemoAccount = DemoAccount {
     provider: "model-api",
     key: "MODEL_TOKEN",
     strategy: Strategy::OAuth2RefreshToken,
 };
 
 /// All accounts.
-pub(super) const ACCOUNTS: [Account; 2] = [
+pub(super) const ACCOUNTS: [DemoAccount; 2] = [
     MODEL,
-    Account {
+    DemoAccount {
         provider: "crm",
         key: "CRM_TOKEN",
         strategy: Strategy::OAuth2ClientCredentials,
@@ -122,7 +122,7 @@ impl Accounts {
         self.issuer.shutdown().await;
     }
 
-    async fn register(&self, gateways: &Gateways, account: &Account) -> Result<()> {
+    async fn register(&self, gateways: &Gateways, account: &DemoAccount) -> Result<()> {
         let client = Client::new(account.provider).secret(CLIENT_SECRET);
         let mut secret_material =
             BTreeMap::from([("client_secret".to_owned(), CLIENT_SECRET.to_owned())]);

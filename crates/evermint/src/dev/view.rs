@@ -9,7 +9,7 @@ use evermint_core::id::{CredentialId, ReplicaId};
 use evermint_core::port::StateView as _;
 use evermint_core::state::State;
 
-use super::cluster::Cluster;
+use super::cluster::DemoCluster;
 use super::model_calls::Counts;
 use crate::page::{self, Cell, Page, Tone};
 use crate::view::verdict_cell;
@@ -70,25 +70,24 @@ pub(super) fn fit(
 
 /// The demonstration at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Snapshot {
+pub(super) struct DemoSnapshot {
     now_ms: u64,
     calls: Counts,
     leader: Option<ReplicaId>,
     term: u64,
-    replicas: Vec<Replica>,
-    credentials: BTreeMap<String, Row>,
+    replicas: Vec<ReplicaLine>,
+    credentials: BTreeMap<String, CredentialLine>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Replica {
+struct ReplicaLine {
     id: ReplicaId,
     url: String,
     is_running: bool,
 }
 
-/// A credential.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Row {
+struct CredentialLine {
     status: &'static str,
     /// Why the last mint failed; empty if it did not.
     cause: String,
@@ -99,17 +98,17 @@ struct Row {
     is_minting: bool,
 }
 
-impl Snapshot {
+impl DemoSnapshot {
     /// Reads the state of the replica that has the newest one.
-    pub(super) fn take(cluster: &Cluster, calls: Counts) -> Self {
+    pub(super) fn take(cluster: &DemoCluster, calls: Counts) -> Self {
         let Some(replica) = cluster.newest() else {
             return Self::default();
         };
         let (status, state) = (replica.raft(), replica.node.state());
-        let replicas: Vec<Replica> = cluster
+        let replicas: Vec<ReplicaLine> = cluster
             .members
             .iter()
-            .map(|member| Replica {
+            .map(|member| ReplicaLine {
                 id: member.id,
                 url: member.url(),
                 is_running: member.is_running(),
@@ -177,7 +176,7 @@ impl Snapshot {
         });
     }
 
-    fn replica(&self, replica: &Replica) -> page::Row {
+    fn replica(&self, replica: &ReplicaLine) -> page::Row {
         let role = match (replica.is_running, self.leader == Some(replica.id)) {
             (false, _) => Cell::new("killed", Tone::Bad),
             (true, true) => Cell::new("leader", Tone::Good),
@@ -191,7 +190,7 @@ impl Snapshot {
     }
 }
 
-impl Row {
+impl CredentialLine {
     fn change_since(&self, name: &str, before: Option<&Self>) -> Option<String> {
         if self.generation != before.map_or(0, |row| row.generation) {
             let by = self
@@ -224,9 +223,9 @@ impl Row {
     }
 }
 
-fn credentials(state: &State, now_ms: u64) -> BTreeMap<String, Row> {
+fn credentials(state: &State, now_ms: u64) -> BTreeMap<String, CredentialLine> {
     let now = evermint_core::time::UnixMs(now_ms);
-    let row = |credential: &Credential| Row {
+    let row = |credential: &Credential| CredentialLine {
         status: credential.verdict(now).as_str(),
         cause: credential
             .refresh
@@ -277,13 +276,13 @@ mod tests {
 
     const NAME: &str = "model-api/MODEL_TOKEN";
 
-    fn snapshot() -> Snapshot {
-        let replica = |id: u64| Replica {
+    fn snapshot() -> DemoSnapshot {
+        let replica = |id: u64| ReplicaLine {
             id: ReplicaId(id),
             url: format!("http://127.0.0.1:{}", 7433 + 10 * id),
             is_running: true,
         };
-        let row = Row {
+        let row = CredentialLine {
             status: "fresh",
             cause: String::new(),
             generation: 3,
@@ -292,7 +291,7 @@ mod tests {
             due_at_ms: Some(1_006_000),
             is_minting: false,
         };
-        Snapshot {
+        DemoSnapshot {
             now_ms: 1_000_000,
             calls: Counts {
                 succeeded: 52,
@@ -305,7 +304,7 @@ mod tests {
         }
     }
 
-    fn changed(change: impl FnOnce(&mut Snapshot)) -> Vec<String> {
+    fn changed(change: impl FnOnce(&mut DemoSnapshot)) -> Vec<String> {
         let before = snapshot();
         let mut after = snapshot();
         change(&mut after);

@@ -6,7 +6,7 @@ use evermint_proto::v1::mint_event::End;
 use serde::Serialize;
 
 use super::name;
-use crate::chain::{Chain, Chains};
+use crate::chain::{Chains, RecordChain};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row, Tone, absolute};
 
@@ -111,7 +111,7 @@ impl Render for Verified {
     }
 }
 
-fn show(page: &mut Page, kind: &str, chain: &Chain) {
+fn show(page: &mut Page, kind: &str, chain: &RecordChain) {
     if chain.records == 0 {
         return page.line(Cell::new(format!("there are no {kind} records"), Tone::Dim));
     }

@@ -42,7 +42,7 @@ pub(super) fn identity(login: &v1::IdentityLogin) -> String {
 
 /// The answer of `client create`, `get` and `rotate`. It is not `Debug`, because it may contain the secret.
 #[derive(Serialize)]
-pub struct One {
+pub struct ClientView {
     client_id: String,
     /// Only the answer that creates it has the secret.
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -54,7 +54,7 @@ pub struct One {
     position: u64,
 }
 
-impl One {
+impl ClientView {
     /// `secret` is empty if there is no new one.
     pub fn new(client: Option<v1::Client>, secret: String, position: u64) -> Self {
         let client = client.unwrap_or_default();
@@ -76,7 +76,7 @@ impl One {
     }
 }
 
-impl Render for One {
+impl Render for ClientView {
     fn render(&self, page: &mut Page) {
         let c = &self.client;
         let mut fields: Vec<(&str, Cell)> = vec![("client_id", self.client_id.as_str().into())];

@@ -8,15 +8,15 @@ use crate::page::{Cell, Page, Tone};
 
 /// The answer of `doctor`.
 #[derive(Debug, Default, Serialize)]
-pub struct Findings(pub Vec<Finding>);
+pub struct CheckResults(pub Vec<CheckResult>);
 
-/// The result of one check.
+/// One line of `evermint doctor`.
 #[derive(Debug, Serialize)]
-pub struct Finding {
+pub struct CheckResult {
     /// The checked part, such as `disk`.
     pub check: &'static str,
     /// Its severity.
-    pub level: Level,
+    pub level: CheckLevel,
     /// The result.
     pub finding: String,
     /// The hint for the operator; empty if there is nothing to do.
@@ -26,7 +26,7 @@ pub struct Finding {
 /// Severities, the worst last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Level {
+pub enum CheckLevel {
     /// Nothing to do.
     Ok,
     /// It can become a problem.
@@ -35,20 +35,20 @@ pub enum Level {
     Problem,
 }
 
-impl Findings {
+impl CheckResults {
     /// Adds a check that passed.
     pub fn ok(&mut self, check: &'static str, finding: impl Into<String>) {
-        self.add(check, Level::Ok, finding, "");
+        self.add(check, CheckLevel::Ok, finding, "");
     }
 
-    /// See [`Level::Warning`].
+    /// See [`CheckLevel::Warning`].
     pub fn warning(&mut self, check: &'static str, finding: impl Into<String>, remedy: &str) {
-        self.add(check, Level::Warning, finding, remedy);
+        self.add(check, CheckLevel::Warning, finding, remedy);
     }
 
-    /// See [`Level::Problem`].
+    /// See [`CheckLevel::Problem`].
     pub fn problem(&mut self, check: &'static str, finding: impl Into<String>, remedy: &str) {
-        self.add(check, Level::Problem, finding, remedy);
+        self.add(check, CheckLevel::Problem, finding, remedy);
     }
 
     /// Adds an error as a problem. `otherwise` is the remedy if the error has none.
@@ -60,9 +60,15 @@ impl Findings {
         );
     }
 
-    fn add(&mut self, check: &'static str, level: Level, finding: impl Into<String>, remedy: &str) {
+    fn add(
+        &mut self,
+        check: &'static str,
+        level: CheckLevel,
+        finding: impl Into<String>,
+        remedy: &str,
+    ) {
         let (finding, remedy) = (finding.into(), remedy.to_owned());
-        self.0.push(Finding {
+        self.0.push(CheckResult {
             check,
             level,
             finding,
@@ -72,19 +78,21 @@ impl Findings {
 
     /// Whether something does not work.
     pub fn has_problem(&self) -> bool {
-        self.0.iter().any(|finding| finding.level == Level::Problem)
+        self.0
+            .iter()
+            .any(|finding| finding.level == CheckLevel::Problem)
     }
 }
 
-impl Render for Findings {
+impl Render for CheckResults {
     fn render(&self, page: &mut Page) {
-        let mut findings: Vec<&Finding> = self.0.iter().collect();
+        let mut findings: Vec<&CheckResult> = self.0.iter().collect();
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
         for finding in findings {
             let (word, tone) = match finding.level {
-                Level::Ok => ("ok", Tone::Good),
-                Level::Warning => ("warning", Tone::Warn),
-                Level::Problem => ("problem", Tone::Bad),
+                CheckLevel::Ok => ("ok", Tone::Good),
+                CheckLevel::Warning => ("warning", Tone::Warn),
+                CheckLevel::Problem => ("problem", Tone::Bad),
             };
             let line = format!("{word:7}  {}: {}", finding.check, finding.finding);
             page.line(Cell::new(line, tone));
@@ -102,7 +110,7 @@ mod tests {
 
     #[test]
     fn problems_come_first_with_their_remedy() {
-        let mut findings = Findings::default();
+        let mut findings = CheckResults::default();
         findings.ok("disk", "90 MiB are free");
         findings.problem("quorum", "there is no leader", "start the replicas");
         assert_eq!(

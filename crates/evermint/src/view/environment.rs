@@ -9,7 +9,7 @@ use super::{name, text_cell};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row, Tone};
 
-fn row(v: &Variable, page: &Page) -> Row {
+fn row(v: &VariableView, page: &Page) -> Row {
     let expires = v.expires_at.map(|at| page.end(Some(at.0)));
     vec![
         ("VARIABLE", v.name.as_str().into()),
@@ -22,18 +22,18 @@ fn row(v: &Variable, page: &Page) -> Row {
 
 /// The environment of a sandbox.
 #[derive(Debug, Serialize)]
-pub struct Environment {
+pub struct EnvironmentView {
     pub sandbox: String,
     pub generation: u64,
     pub revision: u64,
-    pub variables: Vec<Variable>,
+    pub variables: Vec<VariableView>,
     pub problems: Vec<v1::Problem>,
     pub server_time: Date,
 }
 
 /// One row of the output.
 #[derive(Serialize)]
-pub struct Variable {
+pub struct VariableView {
     pub name: String,
     pub provider: String,
     pub secret: bool,
@@ -47,13 +47,13 @@ pub struct Variable {
     pub unavailable: Option<v1::Unavailable>,
 }
 
-impl std::fmt::Debug for Variable {
+impl std::fmt::Debug for VariableView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Variable({}, …)", self.name)
+        write!(f, "VariableView({}, …)", self.name)
     }
 }
 
-impl Environment {
+impl EnvironmentView {
     /// Without `reveal`, secret values are left out.
     pub fn new(bundle: v1::Bundle, server_time_ms: u64, reveal: bool) -> Self {
         let secret = bundle.credentials.into_iter().flat_map(|credential| {
@@ -62,7 +62,7 @@ impl Environment {
             let (provider, unavailable) = (credential.provider, credential.unavailable);
             credential.variables.into_iter().map(move |variable| {
                 let value = token.values.remove(&variable.key);
-                Variable {
+                VariableView {
                     provider: provider.clone(),
                     secret: true,
                     length: value.as_ref().map(String::len),
@@ -76,7 +76,7 @@ impl Environment {
                 }
             })
         });
-        let plain = bundle.plain.into_iter().map(|plain| Variable {
+        let plain = bundle.plain.into_iter().map(|plain| VariableView {
             name: plain.key,
             provider: plain.provider,
             secret: false,
@@ -121,7 +121,7 @@ pub(super) fn problems(problems: &[v1::Problem], page: &mut Page) {
     }
 }
 
-impl Variable {
+impl VariableView {
     fn value_cell(&self) -> Cell {
         match (&self.value, self.length, &self.unavailable) {
             (Some(value), _, _) if !self.secret => text_cell(value),
@@ -135,7 +135,7 @@ impl Variable {
     }
 }
 
-impl Render for Environment {
+impl Render for EnvironmentView {
     fn render(&self, page: &mut Page) {
         page.set_now(self.server_time.0);
         page.table(
@@ -163,7 +163,7 @@ mod tests {
     use super::super::tests::{NOW, shown};
     use super::*;
 
-    fn environment(reveal: bool) -> Environment {
+    fn environment(reveal: bool) -> EnvironmentView {
         let token = v1::Token {
             values: [("TOKEN".to_owned(), "hunter2hunter2".to_owned())].into(),
             expires_at_ms: Some(NOW + 41 * 60_000),
@@ -215,7 +215,7 @@ mod tests {
             }],
             ..v1::Bundle::default()
         };
-        Environment::new(bundle, NOW, reveal)
+        EnvironmentView::new(bundle, NOW, reveal)
     }
 
     #[test]

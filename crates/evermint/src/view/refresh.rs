@@ -127,7 +127,7 @@ impl Render for v1::GetRefreshStatusResponse {
 
 /// The answer of `provider refresh configure` and `rotate`.
 #[derive(Debug, Serialize)]
-pub struct One {
+pub struct RefreshView {
     /// The outcome of a requested mint: `due`, `minted`, `failed`, `in-doubt` or `voided`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub outcome: Option<&'static str>,
@@ -138,7 +138,7 @@ pub struct One {
     pub position: u64,
 }
 
-impl Render for One {
+impl Render for RefreshView {
     fn render(&self, page: &mut Page) {
         self.refresh.render(page);
         for revocation in &self.revocations {

@@ -21,7 +21,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::chain::Line;
+use crate::chain::ExportedRecord;
 use crate::export_target::ExportTarget;
 
 /// The file in the data directory with the number of the last record that was written.
@@ -36,9 +36,8 @@ const BOUND: Duration = Duration::from_secs(5);
 /// Maximum number of records in one batch.
 const BATCH_MAX: usize = 1_000;
 
-/// The progress of an export.
 #[derive(Clone, Debug, Default)]
-struct Progress {
+struct ExportProgress {
     /// All records up to this position are written.
     position: Position,
     /// Why the last attempt failed; empty if it did not.
@@ -48,7 +47,7 @@ struct Progress {
 }
 
 /// The progress of an export, for calls that depend on it.
-pub(super) struct Exported(watch::Receiver<Progress>);
+pub(super) struct Exported(watch::Receiver<ExportProgress>);
 
 #[async_trait]
 impl AuditExport for Exported {
@@ -74,7 +73,7 @@ pub(super) struct Exporter {
     /// The number of the last record that was written.
     last: u64,
     connection: Option<Connection>,
-    progress: watch::Sender<Progress>,
+    progress: watch::Sender<ExportProgress>,
 }
 
 enum Connection {
@@ -93,7 +92,7 @@ impl Exporter {
             last: last.and_then(|text| text.trim().parse().ok()).unwrap_or(0),
             written,
             connection: None,
-            progress: watch::channel(Progress::default()).0,
+            progress: watch::channel(ExportProgress::default()).0,
         }
     }
 
@@ -150,7 +149,7 @@ impl Exporter {
         let next: Vec<_> = state.audit.range(self.last + 1..).take(BATCH_MAX).collect();
         let mut text = Vec::new();
         for (_, record) in &next {
-            serde_json::to_writer(&mut text, &Line::from(&***record))?;
+            serde_json::to_writer(&mut text, &ExportedRecord::from(&***record))?;
             text.push(b'\n');
         }
         self.write(&text)

@@ -27,7 +27,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(60);
 const CATCH_UP: Duration = Duration::from_secs(10);
 
 /// The scheduled backups of one replica.
-pub(super) struct Backups {
+pub(super) struct BackupSchedule {
     directory: Directory,
     every: Duration,
     node: Node,
@@ -43,7 +43,7 @@ struct Directory {
     keep: usize,
 }
 
-impl Backups {
+impl BackupSchedule {
     /// `None` if the settings name no directory.
     pub(super) fn new(settings: &Settings, node: &Node, keyring: &Arc<Keyring>) -> Option<Self> {
         Some(Self {
@@ -120,7 +120,7 @@ impl Backups {
     }
 
     fn report(&self, newest: Option<UnixMs>, problem: String) {
-        let backups = evermint_replica::Backups { newest, problem };
+        let backups = evermint_replica::BackupStatus { newest, problem };
         self.node.report_backups(backups);
     }
 }
@@ -198,7 +198,7 @@ fn write_verified(path: &Path, state: &Arc<State>, keyring: &Keyring) -> Result<
     let read = evermint_replica::read_backup(BufReader::new(File::open(path)?), keyring)?;
     ensure!(
         read.meta.position == state.meta.position,
-        "the file does not have what was written"
+        "the file differs from the written backup"
     );
     Ok(())
 }

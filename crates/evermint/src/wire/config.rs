@@ -8,7 +8,9 @@ use std::time::Duration;
 use anyhow::Result;
 use evermint_core::admission::JoinTicket;
 use evermint_core::secret::DataKeyId;
-use evermint_gateway::{AdminToken, Bounds, ClientCertificates, Limits, LocalApi, Oidc, TlsFiles};
+use evermint_gateway::{
+    AdminToken, Bounds, ClientCertificates, LocalApi, Oidc, ReadLimits, TlsFiles,
+};
 use evermint_seal::Keyring;
 
 use crate::admin::OpenId;
@@ -88,7 +90,7 @@ pub(super) fn node(
     };
     let heartbeat = settings.raft_heartbeat.get();
     let election = settings.raft_election.get();
-    config.timing = evermint_replica::Timing {
+    config.timing = evermint_replica::RaftTiming {
         heartbeat,
         election_timeout_min: election,
         election_timeout_max: election * 2,
@@ -96,15 +98,15 @@ pub(super) fn node(
         lost_after: settings.raft_lost_after.get(),
         stable_after: settings.raft_stable_after.get(),
         propose: settings.raft_propose.get(),
-        ..evermint_replica::Timing::default()
+        ..evermint_replica::RaftTiming::default()
     };
     config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
     config.cache_bytes = settings.store_cache_mib.saturating_mul(1 << 20);
     Ok(config)
 }
 
-fn files(settings: &Settings) -> Option<evermint_replica::TlsFiles> {
-    Some(evermint_replica::TlsFiles {
+fn files(settings: &Settings) -> Option<evermint_replica::PeerTlsFiles> {
+    Some(evermint_replica::PeerTlsFiles {
         certificate: settings.peer_tls_cert.clone()?,
         key: settings.peer_tls_key.clone()?,
         ca: settings.peer_tls_ca.clone()?,
@@ -148,10 +150,10 @@ pub(super) fn gateway(
         (_, _) => None,
     };
     evermint_gateway::Config {
-        limits: Limits {
+        limits: ReadLimits {
             max_staleness: settings.max_staleness.get(),
             version: env!("CARGO_PKG_VERSION"),
-            ..Limits::default()
+            ..ReadLimits::default()
         },
         bounds: bounds(settings),
         admin,
@@ -192,7 +194,7 @@ fn oidc(settings: &Settings) -> Option<Oidc> {
 }
 
 /// The OpenID provider for logins in the console.
-pub(super) fn openid(settings: &Settings, web: &Arc<evermint_minter::Web>) -> Option<OpenId> {
+pub(super) fn openid(settings: &Settings, web: &Arc<evermint_minter::WebClient>) -> Option<OpenId> {
     Some(OpenId {
         issuer: settings.oidc_issuer.clone()?,
         client_id: settings.oidc_client_id.clone()?,

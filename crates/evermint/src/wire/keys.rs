@@ -18,7 +18,7 @@ use evermint_core::port::{Proposer, StateView, Touched};
 use evermint_core::record::Key;
 use evermint_core::secret::DataKeyId;
 use evermint_core::state::State;
-use evermint_gateway::{Peer, RaftStatus, Role};
+use evermint_gateway::{MemberRole, MemberStatus, RaftStatus};
 use evermint_seal::{FileAccess, Kek, Keyring, rotation};
 use futures::StreamExt as _;
 use tokio::sync::watch;
@@ -154,7 +154,7 @@ fn tell_if_locked_out(keyring: &Keyring, state: &State) {
 }
 
 /// Rotates keys.
-pub(super) struct Rotation {
+pub(super) struct KeyRotator {
     pub(super) proposer: Arc<dyn Proposer>,
     pub(super) view: Arc<dyn StateView>,
     pub(super) keyring: Arc<Keyring>,
@@ -163,7 +163,7 @@ pub(super) struct Rotation {
     pub(super) resealed: Option<(DataKeyId, Instant)>,
 }
 
-impl Rotation {
+impl KeyRotator {
     /// Rotates keys when necessary while this replica leads, until it stops.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         loop {
@@ -178,7 +178,7 @@ impl Rotation {
     }
 
     fn leads(&self) -> bool {
-        self.raft.borrow().role == Role::Leader
+        self.raft.borrow().role == MemberRole::Leader
     }
 
     async fn step(&mut self) {
@@ -230,7 +230,7 @@ impl Rotation {
             let place = stale.place().clone();
             match stale.reseal(&self.keyring) {
                 Ok(resealed) => batch.push(resealed),
-                Err(error) => tracing::error!(?place, %error, "a secret cannot be sealed anew"),
+                Err(error) => tracing::error!(?place, %error, "cannot re-encrypt a secret"),
             }
             if batch.len() == RESEAL_MAX || bytes >= BATCH_BYTES_MAX {
                 done += self.propose(std::mem::take(&mut batch)).await?;
@@ -241,7 +241,10 @@ impl Rotation {
         done += self.propose(batch).await?;
         match done {
             0 => self.resealed = newest.map(|key| (key, Instant::now())),
-            _ => tracing::info!(secrets = done, "sealed anew under the newest data key"),
+            _ => tracing::info!(
+                secrets = done,
+                "re-encrypted secrets with the newest data key"
+            ),
         }
         Ok(())
     }
@@ -261,7 +264,7 @@ impl Rotation {
 
 /// Whether every member has reported that it prefers `kek` for all data keys. One without a report may
 /// restart without that key.
-fn all_want(state: &State, peers: &BTreeMap<ReplicaId, Peer>, kek: &str) -> bool {
+fn all_want(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>, kek: &str) -> bool {
     state.replicas.keys().all(|id| {
         let first = peers.get(id).and_then(|peer| peer.keks.first());
         first.is_some_and(|first| first == kek)

@@ -16,8 +16,8 @@ use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
 use evermint_core::strategy::Strategy;
 use evermint_gateway::{
-    BackupPieces, ClusterControl, ControlError, Peer, RaftStatus, RefreshPolicy, Role,
-    StoredResponses,
+    BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, RaftStatus,
+    RefreshPolicy, StoredResponses,
 };
 use evermint_minter::{HttpMinter, refresher};
 use evermint_replica::{Error, Node, Status};
@@ -52,19 +52,19 @@ impl RefreshPolicy for Policy {
 }
 
 /// HTTP requests of the gateway, with the minter's rules.
-pub(super) struct Web(pub(super) Arc<evermint_minter::Web>);
+pub(super) struct MinterWeb(pub(super) Arc<evermint_minter::WebClient>);
 
 #[async_trait]
-impl evermint_gateway::Web for Web {
+impl evermint_gateway::Web for MinterWeb {
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
         self.0.get(url).await
     }
 }
 
 /// The responses that the actors have stored.
-pub(super) struct Stored(pub(super) Arc<Responses>);
+pub(super) struct ActorResponses(pub(super) Arc<Responses>);
 
-impl StoredResponses for Stored {
+impl StoredResponses for ActorResponses {
     fn response(&self, credential: &CredentialId) -> Option<(TicketId, Sealed)> {
         let response = self.0.get(credential)?;
         Some((response.ticket, response.body))
@@ -144,7 +144,7 @@ pub(super) async fn keep_status(
 
 /// Converts the status for the gateway.
 pub(super) fn raft_status(status: Status) -> RaftStatus {
-    let mut peers: BTreeMap<ReplicaId, Peer> = BTreeMap::new();
+    let mut peers: BTreeMap<ReplicaId, MemberStatus> = BTreeMap::new();
     for (id, heard) in status.heard {
         let peer = peers.entry(id).or_default();
         peer.session = Some(heard.session);
@@ -164,11 +164,11 @@ pub(super) fn raft_status(status: Status) -> RaftStatus {
     }
     RaftStatus {
         role: match status.role {
-            evermint_replica::Role::Leader => Role::Leader,
-            evermint_replica::Role::Follower => Role::Follower,
-            evermint_replica::Role::Candidate => Role::Candidate,
-            evermint_replica::Role::Learner => Role::Learner,
-            evermint_replica::Role::Stopped => Role::Down,
+            evermint_replica::RaftRole::Leader => MemberRole::Leader,
+            evermint_replica::RaftRole::Follower => MemberRole::Follower,
+            evermint_replica::RaftRole::Candidate => MemberRole::Candidate,
+            evermint_replica::RaftRole::Learner => MemberRole::Learner,
+            evermint_replica::RaftRole::Stopped => MemberRole::Down,
         },
         term: status.term,
         leader: status.leader,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use evermint::settings::{PeerTls, Settings};
-use evermint::wire::Replica;
+use evermint::wire::RunningReplica;
 use evermint_core::keys;
 use evermint_core::port::StateView as _;
 use evermint_core::signing;
@@ -80,8 +80,8 @@ impl Cluster {
         }
     }
 
-    async fn start(settings: Settings) -> Replica {
-        let starting = Box::pin(Replica::start(settings));
+    async fn start(settings: Settings) -> RunningReplica {
+        let starting = Box::pin(RunningReplica::start(settings));
         let started = tokio::time::timeout(BOUND, starting).await;
         started.expect("in time").unwrap()
     }

@@ -222,9 +222,9 @@ impl Cloud {
 async fn a_key_that_the_issuer_refuses_registers_nothing() {
     let site = Site::start().await;
     let known = site.handle().service_account("robot@example.test").unwrap();
-    let stranger = evermint_issuer::ServiceAccount::generate("stranger@example.test").unwrap();
+    let foreign = evermint_issuer::ServiceAccount::generate("foreign@example.test").unwrap();
     let google = "https://oauth2.googleapis.com";
-    site.write("wrong.json", &stranger.key_file(google).to_string());
+    site.write("wrong.json", &foreign.key_file(google).to_string());
     // Written by Windows PowerShell.
     let right: Vec<u8> = format!("\u{feff}{}\r\n", known.key_file(google))
         .encode_utf16()

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use evermint::settings::Settings;
-use evermint::wire::Replica;
+use evermint::wire::RunningReplica;
 use evermint_issuer::{Client, Config, Handle, Issuer, Running};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -22,7 +22,7 @@ pub(crate) struct Site {
     pub(crate) url: String,
     /// File of the admin token, if calls need one.
     admin: Option<PathBuf>,
-    replica: Replica,
+    replica: RunningReplica,
 }
 
 /// The result of a command.
@@ -87,7 +87,7 @@ impl Site {
         };
         change(dir.path(), &mut settings);
         let is_plain = settings.api_tls_cert.is_none();
-        let starting = Box::pin(Replica::start(settings));
+        let starting = Box::pin(RunningReplica::start(settings));
         let replica = tokio::time::timeout(BOUND, starting)
             .await
             .unwrap()

@@ -20,7 +20,7 @@ use crate::auth::caller::{AuthMethod, Caller, Operator};
 use crate::auth::certificate;
 use crate::auth::identity_token::{Issuers, issuer_of};
 use crate::auth::login_throttle::{LoginThrottle, TooMany};
-use crate::auth::oidc::Verifier;
+use crate::auth::oidc::OidcVerifier;
 use crate::auth::roles::{RoleRule, Roles};
 use crate::auth::sandbox_token::{self, SandboxClaims, TokenError};
 use crate::error::{self, Error};
@@ -102,7 +102,7 @@ pub(crate) struct AuthMethods {
     /// The admin token.
     pub(crate) admin: Option<AdminToken>,
     /// Tokens of an OpenID provider.
-    pub(crate) oidc: Option<Arc<Verifier>>,
+    pub(crate) oidc: Option<Arc<OidcVerifier>>,
     /// Client certificates, with the rules that grant roles to them.
     pub(crate) certificates: Option<Vec<RoleRule>>,
 }

@@ -12,7 +12,7 @@ use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
 use evermint_core::time::UnixMs;
 
-use crate::auth::roles::{Role, Roles, Target};
+use crate::auth::roles::{Role, RoleTarget, Roles};
 use crate::auth::sandbox_token::{SandboxClaims, TokenError};
 use crate::error::{self, Error};
 use crate::reason::Reason;
@@ -150,7 +150,11 @@ impl Call {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`.
-    pub(crate) fn require(&self, role: Role, target: impl Into<Target>) -> Result<Permit, Error> {
+    pub(crate) fn require(
+        &self,
+        role: Role,
+        target: impl Into<RoleTarget>,
+    ) -> Result<Permit, Error> {
         let target = target.into();
         match &self.caller {
             Caller::Anyone => Ok(self.permit()),
@@ -215,12 +219,12 @@ fn truncate(text: &mut String) {
     text.truncate(end);
 }
 
-pub(crate) fn role_missing(role: Role, target: &Target) -> Error {
+pub(crate) fn role_missing(role: Role, target: &RoleTarget) -> Error {
     let (role, place) = match target {
-        Target::Platform => (Role::Admin, String::new()),
-        Target::Anywhere => (role, String::new()),
-        Target::Everywhere => (role, " in all workspaces".to_owned()),
-        Target::In(workspace) => (role, format!(" in workspace {workspace}")),
+        RoleTarget::Platform => (Role::Admin, String::new()),
+        RoleTarget::Anywhere => (role, String::new()),
+        RoleTarget::Everywhere => (role, " in all workspaces".to_owned()),
+        RoleTarget::In(workspace) => (role, format!(" in workspace {workspace}")),
     };
     error::new(
         Reason::RoleMissing,

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::client::{Client, Identity, Login};
+use evermint_core::client::{Client, ClientAuthMethod, IdentityRule};
 use evermint_core::id::{ClientId, Workspace};
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
@@ -13,7 +13,7 @@ use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::Caller;
 use crate::auth::certificate;
 use crate::auth::identity_token::{self, Expected, LEEWAY, issuer_of};
-use crate::auth::jwks::Key;
+use crate::auth::jwks::PublicKey;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
@@ -135,14 +135,14 @@ impl Authenticator {
                 let named = named.or_else(|| identity_token::unverified(token.expose(), "sub"));
                 let client = named.and_then(|id| find(&state, &id));
                 match client.as_ref().map(|client| &client.config.login) {
-                    Some(Login::PublicKeys { .. }) => {
+                    Some(ClientAuthMethod::PublicKeys { .. }) => {
                         client.filter(|client| self.has_signed(&state, client, token))
                     }
-                    Some(Login::Identity(_)) | None => {
+                    Some(ClientAuthMethod::Identity(_)) | None => {
                         let id = id.as_deref();
                         Some(self.of_identity(&state, id, None, token).await?)
                     }
-                    Some(Login::Secrets(_) | Login::Certificate(_)) => None,
+                    Some(ClientAuthMethod::Secrets(_) | ClientAuthMethod::Certificate(_)) => None,
                 }
             }
             ClientLogin::Identity {
@@ -171,7 +171,7 @@ impl Authenticator {
     }
 
     fn has_certificate(&self, client: &Client, connection: &Credentials) -> bool {
-        let Login::Certificate(name) = &client.config.login else {
+        let ClientAuthMethod::Certificate(name) = &client.config.login else {
             return false;
         };
         let chain = connection.certificates.as_ref();
@@ -182,7 +182,7 @@ impl Authenticator {
 
     /// Whether the client signed `token` for this cluster.
     fn has_signed(&self, state: &State, client: &Client, token: &Secret) -> bool {
-        let Login::PublicKeys { keys, audience } = &client.config.login else {
+        let ClientAuthMethod::PublicKeys { keys, audience } = &client.config.login else {
             return false;
         };
         let id = client.id.to_string();
@@ -198,7 +198,7 @@ impl Authenticator {
         let Ok(header) = jsonwebtoken::decode_header(token) else {
             return false;
         };
-        let mut keys = keys.iter().filter_map(|pem| Key::from_pem(pem));
+        let mut keys = keys.iter().filter_map(|pem| PublicKey::from_pem(pem));
         keys.any(|key| {
             let claims = identity_token::verify(token, header.alg, &key, &expected, now);
             claims.is_ok_and(|claims| claims.subject() == Some(&id))
@@ -238,10 +238,12 @@ fn find(state: &State, id: &str) -> Option<Arc<Client>> {
     state.clients.get(&id.parse::<ClientId>().ok()?).cloned()
 }
 
-fn identity(client: &Client) -> Option<&Identity> {
+fn identity(client: &Client) -> Option<&IdentityRule> {
     match &client.config.login {
-        Login::Identity(identity) => Some(identity),
-        Login::Secrets(_) | Login::PublicKeys { .. } | Login::Certificate(_) => None,
+        ClientAuthMethod::Identity(identity) => Some(identity),
+        ClientAuthMethod::Secrets(_)
+        | ClientAuthMethod::PublicKeys { .. }
+        | ClientAuthMethod::Certificate(_) => None,
     }
 }
 

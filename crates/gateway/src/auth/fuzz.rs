@@ -17,8 +17,8 @@ use evermint_fuzz::Corpus;
 use crate::auth::caller::Operator;
 use crate::auth::certificate;
 use crate::auth::jwks::Keys;
-use crate::auth::oidc::{Oidc, Verifier};
-use crate::auth::sandbox_token::{Chain, LIFETIME, generate, sign, verify};
+use crate::auth::oidc::{Oidc, OidcVerifier};
+use crate::auth::sandbox_token::{LIFETIME, RenewalChain, generate, sign, verify};
 use crate::ports::Web;
 
 #[test]
@@ -52,7 +52,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             renewals: vec![],
             identity: None,
         };
-        let chain = Chain {
+        let chain = RenewalChain {
             issued: now,
             certificate: None,
         };
@@ -118,7 +118,7 @@ fn fuzz_an_operators_token_says_what_was_signed_or_nothing() {
         leeway: Duration::from_secs(30),
         keys_ttl: Duration::from_secs(3_600),
     };
-    let verifier = Verifier::new(oidc, web);
+    let verifier = OidcVerifier::new(oidc, web);
     let runtime = runtime();
     let operator = |bytes: &[u8]| -> Option<Operator> {
         let now = UnixMs(1_800_000_000_000);

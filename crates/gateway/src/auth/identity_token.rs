@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use evermint_core::client::{Identity, matches};
+use evermint_core::client::{IdentityRule, matches};
 use evermint_core::time::UnixMs;
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
 
-use crate::auth::jwks::{Key, Keys, NoKey, RETRY_AFTER, is_allowed};
+use crate::auth::jwks::{Keys, NoKey, PublicKey, RETRY_AFTER, is_allowed};
 use crate::auth::sandbox_token::TokenError;
 use crate::error::{self, Error};
 use crate::ports::Web;
@@ -41,12 +41,12 @@ pub(crate) struct Expected {
 }
 
 /// The claims of a token whose signature, issuer, audience and times are right.
-pub(crate) struct Claims {
+pub(crate) struct VerifiedClaims {
     all: Map<String, Value>,
     pub(crate) expires_at: UnixMs,
 }
 
-impl Claims {
+impl VerifiedClaims {
     /// The claim `sub`.
     pub(crate) fn subject(&self) -> Option<&str> {
         self.all.get("sub")?.as_str()
@@ -60,11 +60,11 @@ impl Claims {
 }
 
 /// An issuer of tokens, and its keys.
-pub(crate) struct Issuer {
+pub(crate) struct IdentityIssuer {
     pub(crate) keys: Keys,
 }
 
-impl Issuer {
+impl IdentityIssuer {
     pub(crate) fn new(web: Arc<dyn Web>, issuer: String, keys_ttl: Duration) -> Self {
         Self {
             keys: Keys::new(web, issuer, keys_ttl),
@@ -80,7 +80,7 @@ impl Issuer {
         token: &[u8],
         expected: &Expected,
         now: UnixMs,
-    ) -> Result<Claims, Error> {
+    ) -> Result<VerifiedClaims, Error> {
         // Tokens of other issuers or with other algorithms cause no request for keys.
         if issuer_of(token).as_ref() != Some(&expected.issuer) {
             return Err(invalid());
@@ -101,7 +101,7 @@ impl Issuer {
 /// The issuers of the identity tokens of workloads. Clients name them.
 pub(crate) struct Issuers {
     web: Arc<dyn Web>,
-    known: Mutex<BTreeMap<String, Arc<Issuer>>>,
+    known: Mutex<BTreeMap<String, Arc<IdentityIssuer>>>,
 }
 
 impl Issuers {
@@ -115,13 +115,13 @@ impl Issuers {
     /// Verifies a token of any issuer that a client names.
     ///
     /// # Errors
-    /// See [`Issuer::verify`].
+    /// See [`IdentityIssuer::verify`].
     pub(crate) async fn verify(
         &self,
         token: &[u8],
         expected: &Expected,
         now: UnixMs,
-    ) -> Result<Claims, Error> {
+    ) -> Result<VerifiedClaims, Error> {
         let issuer = self.issuer(&expected.issuer);
         issuer.keys.renew().await;
         issuer.verify(token, expected, now).await
@@ -131,11 +131,11 @@ impl Issuers {
     /// and its expiry.
     ///
     /// # Errors
-    /// See [`Issuer::verify`]; also if no candidate accepts tokens of the issuer.
+    /// See [`IdentityIssuer::verify`]; also if no candidate accepts tokens of the issuer.
     pub(crate) async fn accepting<T>(
         &self,
         token: &[u8],
-        mut candidates: Vec<(&Identity, T)>,
+        mut candidates: Vec<(&IdentityRule, T)>,
         now: UnixMs,
     ) -> Result<(Vec<T>, UnixMs), Error> {
         let unknown = || error::unauthenticated("no login accepts this identity token");
@@ -162,14 +162,14 @@ impl Issuers {
         Ok((accepting, claims.expires_at))
     }
 
-    fn issuer(&self, name: &str) -> Arc<Issuer> {
+    fn issuer(&self, name: &str) -> Arc<IdentityIssuer> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= ISSUERS_MAX && !known.contains_key(name) {
             known.clear();
         }
         let issuer = known.entry(name.to_owned()).or_insert_with(|| {
             let web = Arc::clone(&self.web);
-            Arc::new(Issuer::new(web, name.to_owned(), KEYS_TTL))
+            Arc::new(IdentityIssuer::new(web, name.to_owned(), KEYS_TTL))
         });
         Arc::clone(issuer)
     }
@@ -196,10 +196,10 @@ pub(crate) fn unverified(token: &[u8], name: &str) -> Option<String> {
 pub(crate) fn verify(
     token: &[u8],
     algorithm: Algorithm,
-    key: &Key,
+    key: &PublicKey,
     expected: &Expected,
     now: UnixMs,
-) -> Result<Claims, Error> {
+) -> Result<VerifiedClaims, Error> {
     if token.len() > LENGTH_MAX || !key.is_for(algorithm) {
         return Err(invalid());
     }
@@ -212,7 +212,7 @@ pub(crate) fn verify(
     let claims = jsonwebtoken::decode::<Map<String, Value>>(token, &key.key, &rules);
     let all = claims.map_err(|_| invalid())?.claims;
     let expires_at = expiry(&all, expected.leeway, now)?;
-    Ok(Claims { all, expires_at })
+    Ok(VerifiedClaims { all, expires_at })
 }
 
 fn invalid() -> Error {

@@ -42,15 +42,14 @@ pub(crate) fn is_allowed(algorithm: Algorithm) -> bool {
     ALGORITHMS.contains(&algorithm)
 }
 
-/// A public key.
-pub(crate) struct Key {
+pub(crate) struct PublicKey {
     pub(crate) key: DecodingKey,
     /// The only algorithm of the key, if it declares one.
     algorithm: Option<Algorithm>,
     family: AlgorithmFamily,
 }
 
-impl Key {
+impl PublicKey {
     fn new(jwk: &Jwk) -> Option<Self> {
         if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
             return None;
@@ -106,15 +105,15 @@ pub(crate) enum NoKey {
 pub(crate) struct Keys {
     web: Arc<dyn Web>,
     issuer: String,
-    cache: RwLock<Cache>,
+    cache: RwLock<KeyCache>,
     /// The last fetch. One fetch runs at a time; other callers wait for it and check the cache again.
     last_fetch: Mutex<Option<Fetch>>,
     ttl: Duration,
 }
 
 #[derive(Default)]
-struct Cache {
-    keys: BTreeMap<String, Arc<Key>>,
+struct KeyCache {
+    keys: BTreeMap<String, Arc<PublicKey>>,
     fetched: Option<Instant>,
 }
 
@@ -136,7 +135,7 @@ impl Keys {
     }
 
     /// Returns the key with this id. An unknown one causes a fetch, at most once in [`RETRY_AFTER`].
-    pub(crate) async fn find(&self, kid: &str) -> Result<Arc<Key>, NoKey> {
+    pub(crate) async fn find(&self, kid: &str) -> Result<Arc<PublicKey>, NoKey> {
         if let Some(key) = self.cached(kid) {
             return Ok(key);
         }
@@ -191,7 +190,7 @@ impl Keys {
         }
     }
 
-    fn cached(&self, kid: &str) -> Option<Arc<Key>> {
+    fn cached(&self, kid: &str) -> Option<Arc<PublicKey>> {
         let cache = self.cache.read().unwrap_or_else(PoisonError::into_inner);
         let is_valid = cache
             .fetched
@@ -211,7 +210,7 @@ impl Keys {
             Ok(keys) => {
                 tracing::debug!(keys = keys.len(), "fetched the keys of the OpenID provider");
                 let mut cache = self.cache.write().unwrap_or_else(PoisonError::into_inner);
-                *cache = Cache {
+                *cache = KeyCache {
                     keys,
                     fetched: Some(at),
                 };
@@ -231,11 +230,11 @@ impl Keys {
     /// Reads the provider configuration ([OpenID Connect Discovery 1.0
     /// §4](https://openid.net/specs/openid-connect-discovery-1_0.html#ProviderConfig)), and then the key set
     /// at its URL.
-    async fn fetch(&self) -> Result<BTreeMap<String, Arc<Key>>, String> {
+    async fn fetch(&self) -> Result<BTreeMap<String, Arc<PublicKey>>, String> {
         let issuer = self.issuer.trim_end_matches('/');
         let url = format!("{issuer}/.well-known/openid-configuration");
         let discovery = self.web.get(&url).await?;
-        let discovery: Discovery = serde_json::from_slice(&discovery)
+        let discovery: OpenIdConfiguration = serde_json::from_slice(&discovery)
             .map_err(|e| format!("{url} returned an invalid provider configuration: {e}"))?;
         if discovery.issuer != self.issuer {
             return Err(format!("{url} describes another issuer"));
@@ -247,14 +246,14 @@ impl Keys {
             // Keys of unknown types are skipped.
             let jwk: Jwk = serde_json::from_value(jwk).ok()?;
             let kid = jwk.common.key_id.clone()?;
-            Some((kid, Arc::new(Key::new(&jwk)?)))
+            Some((kid, Arc::new(PublicKey::new(&jwk)?)))
         });
         Ok(keys.take(KEYS_MAX).collect())
     }
 }
 
 #[derive(Deserialize)]
-struct Discovery {
+struct OpenIdConfiguration {
     issuer: String,
     jwks_uri: String,
 }

@@ -68,7 +68,7 @@ impl LoginThrottle {
             tracing::warn!(%address, "many failed logins; their refusals are delayed");
         }
         if before {
-            let _place = Place::take(&self.waiting)?;
+            let _place = DelaySlot::take(&self.waiting)?;
             let turn = timeout(WAIT_MAX, self.line.lock()).await;
             let _turn = turn.map_err(|_| TooMany)?;
             sleep(PAUSE).await;
@@ -82,9 +82,9 @@ impl LoginThrottle {
 }
 
 /// The slot of a waiting refusal, released when it is dropped.
-struct Place<'a>(&'a AtomicUsize);
+struct DelaySlot<'a>(&'a AtomicUsize);
 
-impl<'a> Place<'a> {
+impl<'a> DelaySlot<'a> {
     fn take(waiting: &'a AtomicUsize) -> Result<Self, TooMany> {
         let place = Self(waiting);
         match waiting.fetch_add(1, Ordering::Relaxed) < LINE_MAX {
@@ -95,7 +95,7 @@ impl<'a> Place<'a> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for DelaySlot<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }

@@ -1,13 +1,18 @@
 //! The rows of the [`policy`](crate::auth::policy): one for each gRPC method.
 
-use crate::auth::policy::Place::{
+use crate::auth::policy::AllowedCallers::{Anyone, Operator, Sandbox, SandboxOr};
+use crate::auth::policy::RoleScope::{
     Anywhere, Everywhere, Workspace, WorkspaceOrAll, WorkspaceOrPlatform,
 };
-use crate::auth::policy::Who::{Anyone, Operator, Sandbox, SandboxOr};
-use crate::auth::policy::{Method, Place, Who};
+use crate::auth::policy::{AllowedCallers, Method, RoleScope};
 use crate::auth::roles::Role::{Admin, Editor, Known, Maintainer, Reader};
 
-const fn row(path: &'static str, who: Who, scope: &'static str, place: Place) -> Method {
+const fn row(
+    path: &'static str,
+    who: AllowedCallers,
+    scope: &'static str,
+    place: RoleScope,
+) -> Method {
     Method {
         path,
         who,
@@ -65,9 +70,9 @@ pub const METHODS: &[Method] = &[
     row("/evermint.v1.SandboxTokens/RevokeSandboxTokens", Operator(Editor), "sandbox:write", Workspace),
 
     // Bundles contain live tokens, which readers may not see.
-    row("/evermint.v1.Bundles/GetBundle", SandboxOr(Editor), "sandbox:write", Place::Sandbox),
-    row("/evermint.v1.Bundles/WatchBundle", SandboxOr(Editor), "sandbox:write", Place::Sandbox),
-    row("/evermint.v1.Bundles/ReportToken", SandboxOr(Editor), "sandbox:write", Place::Sandbox),
+    row("/evermint.v1.Bundles/GetBundle", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Bundles/WatchBundle", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Bundles/ReportToken", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
 
     // Clients read live tokens.
     row("/evermint.v1.Clients/CreateClient", Operator(Editor), "client:write", Workspace),
@@ -157,7 +162,7 @@ mod tests {
                 Workspace => workspace && !all && !platform,
                 WorkspaceOrAll => workspace && all,
                 WorkspaceOrPlatform => workspace && platform,
-                Place::Sandbox => workspace && has("sandbox"),
+                RoleScope::Sandbox => workspace && has("sandbox"),
             };
             assert!(fits, "{method:?}");
         }
@@ -182,7 +187,7 @@ mod tests {
                 (_, Workspace) => "the workspace",
                 (_, WorkspaceOrAll) => "the workspace; or all",
                 (_, WorkspaceOrPlatform) => "the workspace; the platform's: admin",
-                (_, Place::Sandbox) => "the sandbox's workspace",
+                (_, RoleScope::Sandbox) => "the sandbox's workspace",
             };
             let scope = match method.scope {
                 "" => String::new(),

@@ -7,7 +7,7 @@ use evermint_core::time::UnixMs;
 use tokio_util::sync::CancellationToken;
 
 use crate::auth::caller::{AuthMethod, Operator};
-use crate::auth::identity_token::{Claims, Expected, Issuer};
+use crate::auth::identity_token::{Expected, IdentityIssuer, VerifiedClaims};
 use crate::auth::roles::{RoleRule, Roles};
 use crate::error::{self, Error};
 use crate::ports::Web;
@@ -32,16 +32,16 @@ pub struct Oidc {
 }
 
 /// Verifies tokens of operators.
-pub(crate) struct Verifier {
+pub(crate) struct OidcVerifier {
     oidc: Oidc,
-    issuer: Issuer,
+    issuer: IdentityIssuer,
     expected: Expected,
 }
 
-impl Verifier {
+impl OidcVerifier {
     pub(crate) fn new(oidc: Oidc, web: Arc<dyn Web>) -> Self {
         Self {
-            issuer: Issuer::new(web, oidc.issuer.clone(), oidc.keys_ttl),
+            issuer: IdentityIssuer::new(web, oidc.issuer.clone(), oidc.keys_ttl),
             expected: Expected {
                 issuer: oidc.issuer.clone(),
                 audiences: vec![oidc.audience.clone()],
@@ -92,7 +92,7 @@ impl Verifier {
         self.user(&claims)
     }
 
-    fn user(&self, claims: &Claims) -> Result<Operator, Error> {
+    fn user(&self, claims: &VerifiedClaims) -> Result<Operator, Error> {
         let subject = claims.subject();
         let subject = subject.ok_or_else(|| error::unauthenticated("invalid token"))?;
         let values = claims.values(&self.oidc.roles_claim, false);

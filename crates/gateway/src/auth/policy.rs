@@ -8,7 +8,7 @@
 use evermint_core::id::Workspace;
 
 use crate::auth::caller::{Caller, client_denied, role_missing};
-use crate::auth::roles::{Role, Target};
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
@@ -16,7 +16,7 @@ pub use crate::auth::methods::METHODS;
 
 /// The callers that a method allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum AllowedCallers {
     /// Any client, without authentication.
     Anyone,
     /// A sandbox, about itself.
@@ -29,7 +29,7 @@ pub enum Who {
 
 /// Where the role has to be held, for documentation and tests. The operation checks it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum RoleScope {
     /// In any workspace.
     Anywhere,
     /// In all workspaces.
@@ -50,11 +50,11 @@ pub struct Method {
     /// `/package.Service/Method`.
     pub path: &'static str,
     /// The callers that may use it.
-    pub who: Who,
+    pub who: AllowedCallers,
     /// The scope that an OIDC token needs, if tokens have scopes; empty if none is needed.
     pub scope: &'static str,
     /// Where the role has to be held.
-    pub place: Place,
+    pub place: RoleScope,
 }
 
 impl Method {
@@ -66,7 +66,7 @@ impl Method {
 
     /// Whether operators change something or read secrets by it.
     pub(crate) fn is_sensitive(&self) -> bool {
-        matches!(self.who, Who::Operator(role) | Who::SandboxOr(role) if role > Role::Reader)
+        matches!(self.who, AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) if role > Role::Reader)
     }
 }
 
@@ -82,23 +82,26 @@ pub(crate) fn method(path: &str) -> Option<&'static Method> {
 /// `PERMISSION_DENIED`.
 pub(crate) fn check(method: &Method, caller: &Caller) -> Result<(), Error> {
     match (caller, method.who) {
-        (_, Who::Anyone)
-        | (Caller::Sandbox(_), Who::Sandbox | Who::SandboxOr(_))
-        | (Caller::Anyone, Who::Operator(_) | Who::SandboxOr(_)) => Ok(()),
+        (_, AllowedCallers::Anyone)
+        | (Caller::Sandbox(_), AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_))
+        | (Caller::Anyone, AllowedCallers::Operator(_) | AllowedCallers::SandboxOr(_)) => Ok(()),
         (Caller::Client(_), _) => Err(client_denied()),
-        (Caller::Sandbox(_), Who::Operator(_)) => {
+        (Caller::Sandbox(_), AllowedCallers::Operator(_)) => {
             Err(error::denied("sandbox principals may not call this method"))
         }
-        (Caller::Anyone | Caller::Operator(_), Who::Sandbox) => {
+        (Caller::Anyone | Caller::Operator(_), AllowedCallers::Sandbox) => {
             Err(error::denied("this method requires a sandbox principal"))
         }
-        (Caller::Operator(operator), Who::Operator(role) | Who::SandboxOr(role)) => {
+        (
+            Caller::Operator(operator),
+            AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role),
+        ) => {
             if !has_scope(operator.scopes.as_ref(), method.scope) {
                 let message = format!("scope '{}' required", method.scope);
                 return Err(error::new(Reason::ScopeMissing, message));
             }
-            if !operator.roles.hold(role, &Target::Anywhere) {
-                return Err(role_missing(role, &Target::Anywhere));
+            if !operator.roles.hold(role, &RoleTarget::Anywhere) {
+                return Err(role_missing(role, &RoleTarget::Anywhere));
             }
             Ok(())
         }
@@ -111,12 +114,13 @@ impl Caller {
         let Some(method) = method(path) else {
             return false;
         };
-        let target = workspace.map_or(Target::Everywhere, Target::from);
+        let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         check(method, self).is_ok()
             && match (self, method.who) {
-                (Self::Operator(operator), Who::Operator(role) | Who::SandboxOr(role)) => {
-                    operator.roles.hold(role, &target)
-                }
+                (
+                    Self::Operator(operator),
+                    AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role),
+                ) => operator.roles.hold(role, &target),
                 _ => true,
             }
     }

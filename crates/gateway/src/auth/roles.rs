@@ -38,7 +38,7 @@ impl fmt::Display for Role {
 
 /// Where a role has to be held.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum RoleTarget {
     /// In any workspace.
     Anywhere,
     /// In all workspaces.
@@ -49,13 +49,13 @@ pub(crate) enum Target {
     In(Workspace),
 }
 
-impl From<&Workspace> for Target {
+impl From<&Workspace> for RoleTarget {
     fn from(workspace: &Workspace) -> Self {
         Self::In(workspace.clone())
     }
 }
 
-impl From<&Scope> for Target {
+impl From<&Scope> for RoleTarget {
     fn from(scope: &Scope) -> Self {
         match scope {
             Scope::Platform => Self::Platform,
@@ -92,17 +92,17 @@ impl Roles {
     }
 
     /// Whether these roles include `role` on `target`.
-    pub(crate) fn hold(&self, role: Role, target: &Target) -> bool {
+    pub(crate) fn hold(&self, role: Role, target: &RoleTarget) -> bool {
         let everywhere = self.everywhere.unwrap_or(Role::Known);
         let held = match target {
-            Target::Anywhere => self
+            RoleTarget::Anywhere => self
                 .workspaces
                 .values()
                 .copied()
                 .fold(everywhere, Role::max),
-            Target::Everywhere => everywhere,
-            Target::Platform => return everywhere == Role::Admin,
-            Target::In(workspace) => self
+            RoleTarget::Everywhere => everywhere,
+            RoleTarget::Platform => return everywhere == Role::Admin,
+            RoleTarget::In(workspace) => self
                 .workspaces
                 .get(workspace)
                 .copied()
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_say_who_and_where_is_no_rule() {
+    fn an_incomplete_role_rule_is_refused() {
         for text in [
             "",
             "ops",
@@ -253,7 +253,7 @@ mod tests {
     fn roles_add_up_and_stay_in_their_workspaces() {
         let rules = ["a=reader@*", "a=editor@one", "b*=editor@two", "c=admin"];
         let rules = rules.map(|rule| rule.parse().unwrap());
-        let target = |name: &str| Target::In(name.parse().unwrap());
+        let target = |name: &str| RoleTarget::In(name.parse().unwrap());
         for (values, place, highest) in [
             (vec!["a"], target("one"), Role::Editor),
             (vec!["a"], target("two"), Role::Reader),
@@ -261,11 +261,11 @@ mod tests {
             (vec!["b"], target("two"), Role::Editor),
             (vec!["b"], target("one"), Role::Known),
             (vec!["A", "ab"], target("one"), Role::Known),
-            (vec!["a"], Target::Everywhere, Role::Reader),
-            (vec!["b"], Target::Everywhere, Role::Known),
-            (vec!["b"], Target::Anywhere, Role::Editor),
+            (vec!["a"], RoleTarget::Everywhere, Role::Reader),
+            (vec!["b"], RoleTarget::Everywhere, Role::Known),
+            (vec!["b"], RoleTarget::Anywhere, Role::Editor),
             (vec!["c"], target("one"), Role::Admin),
-            (vec![], Target::Anywhere, Role::Known),
+            (vec![], RoleTarget::Anywhere, Role::Known),
         ] {
             let bears: Vec<String> = values.iter().map(|v| (*v).to_owned()).collect();
             let roles = Roles::granted(&rules, &bears);
@@ -280,7 +280,7 @@ mod tests {
                 assert_eq!(holds, role <= highest, "{values:?} {role} {place:?}");
             }
             assert_eq!(
-                roles.hold(Role::Reader, &Target::Platform),
+                roles.hold(Role::Reader, &RoleTarget::Platform),
                 highest == Role::Admin
             );
         }

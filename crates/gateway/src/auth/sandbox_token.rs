@@ -35,7 +35,7 @@ const AUTHORITY: &str = "evermint";
 /// The claims, as [RFC 7519 §4.1](https://www.rfc-editor.org/rfc/rfc7519#section-4.1) defines them;
 /// times in seconds.
 #[derive(Debug, Serialize, Deserialize)]
-struct Claims {
+struct JwtClaims {
     #[serde(skip_deserializing)]
     iss: String,
     #[serde(skip_deserializing)]
@@ -63,16 +63,15 @@ struct Confirmation {
 
 /// The common part of a token and its renewals.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Chain {
+pub(crate) struct RenewalChain {
     /// When an operator issued the first token.
     pub(crate) issued: UnixMs,
     /// The client certificate that each connection with the token has to present.
     pub(crate) certificate: Option<Thumbprint>,
 }
 
-/// A signed token.
 #[derive(Debug)]
-pub(crate) struct Token {
+pub(crate) struct SignedToken {
     pub(crate) id: SandboxTokenId,
     pub(crate) text: String,
     pub(crate) expires_at: UnixMs,
@@ -95,7 +94,7 @@ pub struct SandboxClaims {
 pub(crate) struct Signed {
     /// The token's own id.
     pub(crate) token: SandboxTokenId,
-    pub(crate) chain: Chain,
+    pub(crate) chain: RenewalChain,
     key: SigningKeyId,
 }
 
@@ -188,13 +187,13 @@ pub(crate) fn sign(
     sandbox: &Sandbox,
     now: UnixMs,
     lifetime: Duration,
-    chain: Chain,
-) -> Option<Token> {
+    chain: RenewalChain,
+) -> Option<SignedToken> {
     let (issued, first) = (now.0 / 1_000, chain.issued.0 / 1_000);
     let ends = issued + lifetime.min(LIFETIME_MAX).as_secs();
     let ends = ends.min(first + RENEWABLE.as_secs());
     let id = SandboxTokenId(Uuid::new_v4().as_u128());
-    let claims = Claims {
+    let claims = JwtClaims {
         iss: AUTHORITY.to_owned(),
         aud: AUTHORITY.to_owned(),
         sub: sandbox.id.to_string(),
@@ -213,7 +212,7 @@ pub(crate) fn sign(
     };
     let signer = EncodingKey::from_ed_der(private.expose());
     let text = jsonwebtoken::encode(&header, &claims, &signer).ok()?;
-    Some(Token {
+    Some(SignedToken {
         id,
         text,
         expires_at: UnixMs(ends * 1_000),
@@ -251,7 +250,7 @@ pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
     validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
     // `SandboxClaims::check` compares it with the cluster clock.
     validation.validate_exp = false;
-    let claims = jsonwebtoken::decode::<Claims>(token, &key, &validation);
+    let claims = jsonwebtoken::decode::<JwtClaims>(token, &key, &validation);
     let claims = claims.ok()?.claims;
     let certificate = match claims.cnf {
         Some(bound) => Some(Thumbprint::parse(&bound.certificate)?),
@@ -264,7 +263,7 @@ pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
         expires_at: UnixMs(claims.exp.saturating_mul(1_000)),
         signed: Some(Signed {
             token: claims.jti.parse().ok()?,
-            chain: Chain {
+            chain: RenewalChain {
                 issued: UnixMs(claims.auth_time.saturating_mul(1_000)),
                 certificate,
             },
@@ -287,7 +286,7 @@ mod tests {
 
     const NOW: UnixMs = UnixMs(1_700_000_000_500);
     const KEY: SigningKeyId = SigningKeyId(7);
-    const CHAIN: Chain = Chain {
+    const CHAIN: RenewalChain = RenewalChain {
         issued: NOW,
         certificate: None,
     };
@@ -408,7 +407,7 @@ mod tests {
     }
 
     fn forged_token(private: &Secret) -> String {
-        let claims = Claims {
+        let claims = JwtClaims {
             iss: AUTHORITY.to_owned(),
             aud: AUTHORITY.to_owned(),
             sub: SandboxId(1).to_string(),
@@ -428,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_this_cluster_did_not_sign_is_no_token() {
+    fn a_token_that_this_cluster_did_not_sign_is_refused() {
         let (state, private) = world();
         let (_, foreign) = generate().unwrap();
         let good = token(&private, &sandbox(1));

@@ -227,7 +227,7 @@ fn assemble(
             problems.push(Problem {
                 provider: input.provider.name.to_string(),
                 key: String::new(),
-                cause: format!("route {} leads nowhere: {error}", input.route.name),
+                cause: format!("route {} has no upstream: {error}", input.route.name),
             });
             nowhere(input)
         });

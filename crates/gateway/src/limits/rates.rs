@@ -16,7 +16,7 @@ const SWEEP: Duration = Duration::from_secs(60);
 
 /// Calls with the same identity share a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-enum Identity {
+enum BucketKey {
     Sandbox(SandboxId),
     Client(ClientId),
     Operator(AuthMethod, String),
@@ -24,7 +24,7 @@ enum Identity {
 
 /// The token buckets of one replica.
 pub(crate) struct RateLimiter {
-    buckets: DefaultKeyedRateLimiter<Identity>,
+    buckets: DefaultKeyedRateLimiter<BucketKey>,
     clock: DefaultClock,
 }
 
@@ -46,10 +46,10 @@ impl RateLimiter {
     pub(crate) fn count(&self, caller: &Caller) -> Result<(), Duration> {
         let identity = match caller {
             Caller::Anyone => return Ok(()),
-            Caller::Sandbox(claims) => Identity::Sandbox(claims.sandbox),
-            Caller::Client(client) => Identity::Client(client.id),
+            Caller::Sandbox(claims) => BucketKey::Sandbox(claims.sandbox),
+            Caller::Client(client) => BucketKey::Client(client.id),
             Caller::Operator(operator) => {
-                Identity::Operator(operator.method, operator.subject.clone())
+                BucketKey::Operator(operator.method, operator.subject.clone())
             }
         };
         let counted = self.buckets.check_key(&identity);

@@ -10,9 +10,9 @@ use evermint_core::provider::Provider;
 use evermint_core::state::State;
 
 use super::Operations;
-use super::page::Page;
+use super::page::PageRequest;
 use crate::auth::caller::{Call, Permit};
-use crate::auth::roles::{Role, Target};
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 
 /// A filter for records.
@@ -52,10 +52,10 @@ impl Operations {
         &self,
         call: &Call,
         filter: &AuditFilter,
-        page: Page<u64>,
+        page: PageRequest<u64>,
         newest: bool,
     ) -> Result<AuditPage, Error> {
-        call.require(Role::Reader, Target::Everywhere)?;
+        call.require(Role::Reader, RoleTarget::Everywhere)?;
         let state = self.state();
         let about = match &filter.provider {
             None => None,

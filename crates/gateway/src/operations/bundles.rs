@@ -101,18 +101,18 @@ impl Operations {
         sandbox: Option<&SandboxName>,
         min_position: Position,
         known_revision: String,
-    ) -> Result<Watch, Error> {
+    ) -> Result<BundleWatcher, Error> {
         self.replica.admit_reader(min_position).await?;
         let (sandbox, permit) = self.readable_sandbox(&call, sandbox).await?;
         let gone = || error::not_found(Kind::Sandbox, &sandbox.name);
         let bundles = self.bundles.watch(sandbox.id).ok_or_else(gone)?;
         self.record_read(&call.caller, &permit, sandbox.id).await?;
-        Ok(Watch {
+        Ok(BundleWatcher {
             operations: Arc::clone(self),
             sandbox: sandbox.id,
             caller: call.caller,
             bundles,
-            sent: Sent::Revision(known_revision),
+            sent: SentBundle::Revision(known_revision),
             next_heartbeat: Instant::now(),
             _counted: Counted::new(&self.ports.metrics.watch_streams),
         })
@@ -238,19 +238,19 @@ impl Operations {
 
 /// A watch of one bundle. It has no queue: a slow reader gets the newest bundle and misses those in
 /// between.
-pub(crate) struct Watch {
+pub(crate) struct BundleWatcher {
     operations: Arc<Operations>,
     sandbox: SandboxId,
     /// Checked again before each message: a watch ends when the caller's credentials expire.
     caller: Caller,
     bundles: cache::Watch,
-    sent: Sent,
+    sent: SentBundle,
     next_heartbeat: Instant,
     _counted: Counted,
 }
 
 /// The bundle that the reader has.
-enum Sent {
+enum SentBundle {
     /// A bundle of this revision, from an earlier watch.
     Revision(String),
     /// The bundle that was sent last.
@@ -267,7 +267,7 @@ pub(crate) struct BundleUpdate {
     pub(crate) now: UnixMs,
 }
 
-impl Watch {
+impl BundleWatcher {
     /// Waits for the next message.
     ///
     /// # Errors
@@ -295,7 +295,7 @@ impl Watch {
             let is_sent = self.has(&newest);
             if !is_sent || self.next_heartbeat <= Instant::now() {
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;
-                self.sent = Sent::Bundle(Arc::clone(&newest));
+                self.sent = SentBundle::Bundle(Arc::clone(&newest));
                 return Ok(BundleUpdate {
                     position: newest.generation,
                     bundle: (!is_sent).then_some(newest),
@@ -317,8 +317,8 @@ impl Watch {
 
     fn has(&self, bundle: &EncodedBundle) -> bool {
         match &self.sent {
-            Sent::Revision(revision) => *revision == bundle.revision,
-            Sent::Bundle(sent) => {
+            SentBundle::Revision(revision) => *revision == bundle.revision,
+            SentBundle::Bundle(sent) => {
                 (sent.generation, &sent.revision) == (bundle.generation, &bundle.revision)
             }
         }

@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::client::{Binding, Client, ClientConfig, ClientSecret, Login};
+use evermint_core::client::{Client, ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret};
 use evermint_core::command::{Command, CreateClient, DeleteClient, RotateClientSecret};
 use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
-use evermint_core::network::Network;
+use evermint_core::network::IpNetwork;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
@@ -30,8 +30,8 @@ pub(crate) struct NewClient {
     /// The credentials that it may read: a provider, and a key or all of them.
     pub(crate) credentials: Vec<(Name, Option<CredentialKey>)>,
     /// `None` for a generated secret.
-    pub(crate) login: Option<Login>,
-    pub(crate) networks: Vec<Network>,
+    pub(crate) login: Option<ClientAuthMethod>,
+    pub(crate) networks: Vec<IpNetwork>,
     pub(crate) min_lifetime: Option<Duration>,
     /// How long the client is valid.
     pub(crate) lifetime: Option<Duration>,
@@ -55,13 +55,13 @@ impl Operations {
         let mut credentials = Vec::with_capacity(new.credentials.len());
         for (provider, key) in new.credentials {
             let provider = self.find::<Provider>(&new.workspace, &provider).await?.id;
-            credentials.push(Binding { provider, key });
+            credentials.push(ClientBinding { provider, key });
         }
         let (login, secret) = match new.login {
             Some(login) => (login, None),
             None => {
                 let (secret, stored) = generate()?;
-                (Login::Secrets(vec![stored]), Some(secret))
+                (ClientAuthMethod::Secrets(vec![stored]), Some(secret))
             }
         };
         let id = ClientId(Uuid::new_v4().as_u128());

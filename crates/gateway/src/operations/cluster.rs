@@ -15,7 +15,7 @@ use zeroize::Zeroizing;
 
 use super::Operations;
 use crate::auth::caller::Call;
-use crate::auth::roles::{Role, Target};
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 use crate::ports::{BackupPieces, RaftStatus};
 
@@ -33,7 +33,7 @@ pub(crate) struct ClusterStatus {
 }
 
 /// A token that admits one replica.
-pub(crate) struct JoinToken {
+pub(crate) struct IssuedJoinToken {
     pub(crate) ticket: JoinTicket,
     pub(crate) expires_at: UnixMs,
 }
@@ -45,7 +45,7 @@ impl Operations {
         consistent: bool,
         with_hash: bool,
     ) -> Result<ClusterStatus, Error> {
-        call.require(Role::Reader, Target::Anywhere)?;
+        call.require(Role::Reader, RoleTarget::Anywhere)?;
         let state = self.replica.read(consistent).await?;
         let state_hash = match with_hash {
             true => Some(hash(Arc::clone(&state)).await?),
@@ -67,14 +67,14 @@ impl Operations {
         call: &Call,
         changes: BTreeMap<String, u64>,
     ) -> Result<Settings, Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let command = Command::change_settings(changes);
         Ok(self.propose(&permit, command).await?.state.settings())
     }
 
     /// Creates a backup of everything that was committed when the call began.
     pub(crate) async fn backup(&self, call: &Call) -> Result<BackupPieces, Error> {
-        call.require(Role::Admin, Target::Everywhere)?;
+        call.require(Role::Admin, RoleTarget::Everywhere)?;
         let state = self.replica.read(true).await?;
         self.ports.control.backup(state).map_err(backup_failed)
     }
@@ -85,7 +85,7 @@ impl Operations {
         call: &Call,
         replica: ReplicaId,
     ) -> Result<bool, Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let control = &self.ports.control;
         let removed = control.remove_replica(Some(permit.origin()), replica).await;
         Ok(removed?)
@@ -97,7 +97,7 @@ impl Operations {
         call: &Call,
         voters: BTreeSet<ReplicaId>,
     ) -> Result<(), Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let control = &self.ports.control;
         Ok(control.choose_voters(Some(permit.origin()), voters).await?)
     }
@@ -106,8 +106,8 @@ impl Operations {
         &self,
         call: &Call,
         lifetime: Option<Duration>,
-    ) -> Result<JoinToken, Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+    ) -> Result<IssuedJoinToken, Error> {
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let mut token = Zeroizing::new([0; 32]);
         aws_lc_rs::rand::fill(&mut *token)
             .map_err(|_| error::internal("the system provides no random numbers"))?;
@@ -119,7 +119,7 @@ impl Operations {
         let gone = || error::internal("the join token is gone already");
         let created = state.join_tokens.get(&id).ok_or_else(gone)?;
         let authority = state.authority.as_ref().ok_or_else(gone)?;
-        Ok(JoinToken {
+        Ok(IssuedJoinToken {
             ticket: JoinTicket {
                 authority: sha256(&authority.certificate),
                 token,

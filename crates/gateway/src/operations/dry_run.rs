@@ -27,24 +27,23 @@ const TIME_MAX: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub(crate) struct DryRun {
     pub(crate) strategy: Option<Strategy>,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<DryRunStep>,
     /// The token that the issuer returned, if a mint was tried. Its values are dropped.
     pub(crate) minted: Option<MintedToken>,
     /// The description of the request, if only that was requested.
     pub(crate) request: String,
 }
 
-/// One step of a dry run.
-pub(crate) struct Step {
+pub(crate) struct DryRunStep {
     pub(crate) name: &'static str,
-    pub(crate) outcome: Outcome,
+    pub(crate) outcome: DryRunOutcome,
     pub(crate) detail: String,
     pub(crate) remedy: String,
 }
 
 /// The outcome of a step.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Outcome {
+pub(crate) enum DryRunOutcome {
     Passed,
     Failed,
     Skipped,
@@ -57,9 +56,9 @@ pub(crate) struct MintedToken {
 }
 
 /// A time limit as a mint deadline.
-pub(super) struct Until(pub(super) Instant);
+pub(super) struct DryRunDeadline(pub(super) Instant);
 
-impl MintDeadline for Until {
+impl MintDeadline for DryRunDeadline {
     fn passed(&self) -> bool {
         Instant::now() >= self.0
     }
@@ -73,11 +72,11 @@ impl DryRun {
     fn step(
         &mut self,
         name: &'static str,
-        outcome: Outcome,
+        outcome: DryRunOutcome,
         detail: impl Into<String>,
         remedy: &str,
     ) {
-        self.steps.push(Step {
+        self.steps.push(DryRunStep {
             name,
             outcome,
             detail: detail.into(),
@@ -86,15 +85,15 @@ impl DryRun {
     }
 
     fn passed(&mut self, name: &'static str, detail: impl Into<String>) {
-        self.step(name, Outcome::Passed, detail, "");
+        self.step(name, DryRunOutcome::Passed, detail, "");
     }
 
     fn skipped(&mut self, name: &'static str, detail: impl Into<String>) {
-        self.step(name, Outcome::Skipped, detail, "");
+        self.step(name, DryRunOutcome::Skipped, detail, "");
     }
 
     fn failed(&mut self, name: &'static str, failure: &Failure) {
-        self.step(name, Outcome::Failed, &failure.cause, &failure.remedy);
+        self.step(name, DryRunOutcome::Failed, &failure.cause, &failure.remedy);
     }
 
     fn probed(&mut self, strategy: Strategy, probed: Probed) {
@@ -162,18 +161,18 @@ impl Operations {
         const STEP: &str = "value";
         let Some(value) = &credential.value else {
             let remedy = "`evermint provider update --credential` sets one";
-            run.step(STEP, Outcome::Failed, "there is no value", remedy);
+            run.step(STEP, DryRunOutcome::Failed, "there is no value", remedy);
             return Ok(());
         };
         if value.is_expired(self.replica.now()) {
             let remedy = "`evermint provider update` with a new value or a later end";
-            run.step(STEP, Outcome::Failed, "the value has expired", remedy);
+            run.step(STEP, DryRunOutcome::Failed, "the value has expired", remedy);
             return Ok(());
         }
         for (output, sealed) in &value.outputs {
             let context = Context::value(&credential.id, output);
             if let Err(problem) = self.try_open(&context, sealed)? {
-                run.step(STEP, Outcome::Failed, problem, "set the value again");
+                run.step(STEP, DryRunOutcome::Failed, problem, "set the value again");
                 return Ok(());
             }
         }
@@ -200,7 +199,7 @@ impl Operations {
             let remedy = "configure the refresh again";
             run.step(
                 "configuration",
-                Outcome::Failed,
+                DryRunOutcome::Failed,
                 problem.to_string(),
                 remedy,
             );
@@ -214,7 +213,7 @@ impl Operations {
             ticket: TicketId(Uuid::new_v4().as_u128()),
             config: config.clone(),
             secrets,
-            deadline: Arc::new(Until(until)),
+            deadline: Arc::new(DryRunDeadline(until)),
         };
         if explain {
             match self.ports.prober.explain(order).await {
@@ -242,7 +241,7 @@ impl Operations {
                 Ok(secret) => secrets.insert(name.clone(), secret),
                 Err(problem) => {
                     let remedy = "configure the refresh again, with this material";
-                    run.step("material", Outcome::Failed, problem, remedy);
+                    run.step("material", DryRunOutcome::Failed, problem, remedy);
                     return Ok(None);
                 }
             };

@@ -11,9 +11,9 @@ use evermint_seal::rotation;
 
 use super::{Operations, Written};
 use crate::auth::caller::Call;
-use crate::auth::roles::{Role, Target};
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
-use crate::ports::Peer;
+use crate::ports::MemberStatus;
 
 /// The keys of the cluster.
 pub(crate) struct KeyStatus {
@@ -45,7 +45,7 @@ impl Operations {
         call: &Call,
         consistent: bool,
     ) -> Result<KeyStatus, Error> {
-        call.require(Role::Reader, Target::Everywhere)?;
+        call.require(Role::Reader, RoleTarget::Everywhere)?;
         let state = self.replica.read(consistent).await?;
         let peers = self.ports.control.status().peers;
         Ok(KeyStatus {
@@ -57,14 +57,14 @@ impl Operations {
 
     /// Starts to replace the certificate authority of the replicas.
     pub(crate) async fn replace_authority(&self, call: &Call) -> Result<(), Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         let control = &self.ports.control;
         Ok(control.replace_authority(Some(permit.origin())).await?)
     }
 
     /// Creates a data key. All secrets are encrypted with it in the background.
     pub(crate) async fn rotate_data_key(&self, call: &Call) -> Result<Written<DataKeyId>, Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         self.replica.catch_up().await?;
         let next = rotation::next_data_key(self.keyring(), &self.state());
         let (id, wrapped) = next.map_err(|error| {
@@ -77,8 +77,8 @@ impl Operations {
     }
 }
 
-fn keks(state: &State, peers: &BTreeMap<ReplicaId, Peer>) -> Vec<KekStatus> {
-    let members: BTreeMap<ReplicaId, Option<&Peer>> = state
+fn keks(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>) -> Vec<KekStatus> {
+    let members: BTreeMap<ReplicaId, Option<&MemberStatus>> = state
         .replicas
         .keys()
         .map(|id| (*id, peers.get(id)))
@@ -90,7 +90,7 @@ fn keks(state: &State, peers: &BTreeMap<ReplicaId, Peer>) -> Vec<KekStatus> {
         .copied()
         .chain(held.map(String::as_str))
         .collect();
-    let replicas = |matches: &dyn Fn(&Peer) -> bool| -> Vec<ReplicaId> {
+    let replicas = |matches: &dyn Fn(&MemberStatus) -> bool| -> Vec<ReplicaId> {
         let matching = members.iter().filter(|(_, peer)| peer.is_some_and(matches));
         matching.map(|(id, _)| *id).collect()
     };
@@ -112,7 +112,7 @@ fn keks(state: &State, peers: &BTreeMap<ReplicaId, Peer>) -> Vec<KekStatus> {
 }
 
 /// The replicas that have not applied the newest step of the change to another certificate authority.
-fn authority_waits_for(state: &State, peers: &BTreeMap<ReplicaId, Peer>) -> Option<String> {
+fn authority_waits_for(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>) -> Option<String> {
     let change = state.authority.as_ref()?.change.as_ref()?;
     let has_applied = |id: &ReplicaId| {
         let applied = peers.get(id).and_then(|peer| peer.applied);
@@ -126,14 +126,14 @@ fn authority_waits_for(state: &State, peers: &BTreeMap<ReplicaId, Peer>) -> Opti
     })
 }
 
-fn wants(peer: &Peer, kek: &str) -> bool {
+fn wants(peer: &MemberStatus, kek: &str) -> bool {
     peer.keks.first().is_some_and(|first| first == kek)
 }
 
 /// Why the cluster still needs this key.
 fn needed_for(
     state: &State,
-    members: &BTreeMap<ReplicaId, Option<&Peer>>,
+    members: &BTreeMap<ReplicaId, Option<&MemberStatus>>,
     in_use: &BTreeSet<&str>,
     name: &str,
 ) -> Vec<String> {
@@ -143,7 +143,7 @@ fn needed_for(
         return vec![format!("it wraps data key {}", ids.join(", "))];
     }
     // Until a replica has purged its log, its disk can contain older wrappings.
-    let done = |peer: &&Peer| {
+    let done = |peer: &&MemberStatus| {
         peer.erased
             .is_some_and(|erased| erased >= state.meta.rewrapped)
     };
@@ -158,7 +158,7 @@ fn needed_for(
     }
 }
 
-fn waits_for(members: &BTreeMap<ReplicaId, Option<&Peer>>, name: &str) -> String {
+fn waits_for(members: &BTreeMap<ReplicaId, Option<&MemberStatus>>, name: &str) -> String {
     let others = members
         .iter()
         .filter(|(_, peer)| !peer.is_some_and(|peer| wants(peer, name)));
@@ -200,10 +200,10 @@ mod tests {
             };
             state.replicas.insert(id, Arc::new(replica));
             if !keks.is_empty() {
-                let peer = Peer {
+                let peer = MemberStatus {
                     keks: keks.iter().map(|kek| (*kek).to_owned()).collect(),
                     erased: Some(Position(*erased)),
-                    ..Peer::default()
+                    ..MemberStatus::default()
                 };
                 known.insert(id, peer);
             }

@@ -80,7 +80,7 @@ impl LiveToken {
 }
 
 /// A credential that the caller may read, with the key that it asked for.
-struct Found {
+struct ReadableCredential {
     /// The position of the state that it is from.
     at: Position,
     provider: Arc<Provider>,
@@ -141,10 +141,12 @@ impl Operations {
         self: &Arc<Self>,
         call: &Call,
         name: &TokenName,
-    ) -> Result<(Found, Permit), Error> {
+    ) -> Result<(ReadableCredential, Permit), Error> {
         let mut found = self.readable_credential(call, name);
         let now = self.replica.now();
-        let is_live = |(found, _): &(Found, Permit)| live_value(&found.credential, now).is_some();
+        let is_live = |(found, _): &(ReadableCredential, Permit)| {
+            live_value(&found.credential, now).is_some()
+        };
         if !found.as_ref().is_ok_and(is_live) {
             self.replica.catch_up_if_possible().await?;
             found = self.readable_credential(call, name);
@@ -162,7 +164,11 @@ impl Operations {
     }
 
     /// Finds the credential of a request that the caller may read.
-    fn readable_credential(&self, call: &Call, name: &TokenName) -> Result<(Found, Permit), Error> {
+    fn readable_credential(
+        &self,
+        call: &Call,
+        name: &TokenName,
+    ) -> Result<(ReadableCredential, Permit), Error> {
         let state = self.state();
         let (readable, permit) = match &call.caller {
             Caller::Client(client) => {
@@ -192,7 +198,7 @@ impl Operations {
     }
 
     /// Decrypts the token if it is live, as soon as all replicas know it.
-    async fn open_token(&self, found: &Found) -> Result<LiveToken, Error> {
+    async fn open_token(&self, found: &ReadableCredential) -> Result<LiveToken, Error> {
         let credential = &found.credential;
         if let Some(value) = &credential.value {
             self.replica.settled(value.position).await?;
@@ -222,8 +228,8 @@ impl Operations {
         })
     }
 
-    fn no_live_token(&self, found: &Found) -> Error {
-        let Found {
+    fn no_live_token(&self, found: &ReadableCredential) -> Error {
+        let ReadableCredential {
             provider,
             credential,
             key,
@@ -252,10 +258,10 @@ impl Operations {
         &self,
         call: &Call,
         name: &TokenName,
-        mut found: Found,
+        mut found: ReadableCredential,
         permit: &Permit,
         needed: Duration,
-    ) -> Result<Found, Error> {
+    ) -> Result<ReadableCredential, Error> {
         let until = Instant::now() + EARLY_MINT;
         let old = found.credential.generation;
         let mut requested = false;
@@ -313,7 +319,7 @@ impl Operations {
         self: &Arc<Self>,
         call: &Call,
         permit: &Permit,
-        found: &Found,
+        found: &ReadableCredential,
     ) -> Result<(), Error> {
         if !matches!(call.caller, Caller::Operator(_)) {
             return Ok(());
@@ -357,7 +363,7 @@ fn choose(
     mut readable: Vec<(Arc<Provider>, Arc<Credential>)>,
     name: &TokenName,
     at: Position,
-) -> Result<Found, Error> {
+) -> Result<ReadableCredential, Error> {
     readable.sort_by(|(_, a), (_, b)| a.id.cmp(&b.id));
     readable.dedup_by(|(_, a), (_, b)| a.id == b.id);
     readable.retain(|(provider, credential)| {
@@ -371,7 +377,7 @@ fn choose(
     });
     let mut readable = readable.into_iter();
     match (readable.next(), readable.next()) {
-        (Some((provider, credential)), None) => Ok(Found {
+        (Some((provider, credential)), None) => Ok(ReadableCredential {
             at,
             key: name
                 .key

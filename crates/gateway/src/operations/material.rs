@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::long_lived::{GoogleFile, material_text, plain_text};
 use super::refresh_config::RefreshRequest;
-use super::registration::GivenValue;
+use super::registration::PlainValue;
 use crate::validate::{RequestValidator, entry};
 
 /// A second client secret. Profiles do not declare it, because each refresh with a client secret takes one.
@@ -34,7 +34,7 @@ pub(super) fn is_material(spec: &RefreshSpec, name: &str) -> bool {
 /// The values for a provider, by their use.
 pub(super) struct Sorted {
     /// Static credentials.
-    pub(super) served: BTreeMap<String, GivenValue>,
+    pub(super) served: BTreeMap<String, PlainValue>,
     /// Plain settings.
     pub(super) settings: BTreeMap<String, String>,
     /// The refresh of the minted credential, if there is one.
@@ -49,7 +49,7 @@ impl Sorted {
     pub(super) fn new(
         validator: &mut RequestValidator,
         profile: Option<&Profile>,
-        served: BTreeMap<String, GivenValue>,
+        served: BTreeMap<String, PlainValue>,
         settings: BTreeMap<String, String>,
         refresh: Option<RefreshRequest>,
     ) -> Self {
@@ -82,7 +82,7 @@ impl Sorted {
             strategy: file.or(request.strategy),
         });
         if let Some((credential, spec)) = found {
-            let mut material = Material::new(spec, request);
+            let mut material = RequestMaterial::new(spec, request);
             for name in material.names(self.served.keys()) {
                 if let Some(given) = self.served.remove(&name) {
                     let file = GoogleFile::read(&plain_text(given.text()));
@@ -142,7 +142,7 @@ impl Sorted {
 }
 
 /// Material for a refresh request.
-struct Material<'p> {
+struct RequestMaterial<'p> {
     spec: &'p RefreshSpec,
     request: RefreshRequest,
     /// The name under which each item was given.
@@ -151,7 +151,7 @@ struct Material<'p> {
     files: Vec<Value>,
 }
 
-impl<'p> Material<'p> {
+impl<'p> RequestMaterial<'p> {
     fn new(spec: &'p RefreshSpec, request: RefreshRequest) -> Self {
         // Settings of another strategy do not apply to this one.
         let is_other = request.strategy.is_some_and(|s| s != spec.strategy);

@@ -9,9 +9,9 @@ use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
 
 use super::Operations;
-use super::page::{Age, List, Page, by_age};
+use super::page::{Age, List, PageRequest, by_age};
 use crate::auth::caller::Call;
-use crate::auth::roles::{Role, Target};
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 
 /// An object that belongs to a workspace and has a name.
@@ -73,9 +73,9 @@ impl Operations {
         &self,
         call: &Call,
         workspace: Option<&Workspace>,
-        page: Page,
+        page: PageRequest,
     ) -> Result<List<T>, Error> {
-        let target = workspace.map_or(Target::Everywhere, Target::from);
+        let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         call.require(Role::Reader, target)?;
         let state = self.state();
         let objects = T::all(&state)

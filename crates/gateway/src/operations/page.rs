@@ -15,7 +15,7 @@ pub(crate) type Age = (UnixMs, u128);
 
 /// Which page of a list is wanted.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Page<P = Age> {
+pub(crate) struct PageRequest<P = Age> {
     /// The last object of the previous page. Objects that are created or deleted meanwhile do not
     /// shift the next page.
     pub(crate) after: Option<P>,
@@ -32,7 +32,7 @@ pub(crate) struct List<T, P = Age> {
     pub(crate) state: Arc<State>,
 }
 
-impl<P> Page<P> {
+impl<P> PageRequest<P> {
     /// A page of `size` entries, within the limits; 0 means the default.
     pub(crate) fn new(after: Option<P>, size: u32) -> Self {
         let size = match usize::try_from(size).unwrap_or(MAX) {
@@ -46,7 +46,7 @@ impl<P> Page<P> {
 /// Sorts `objects` by age, and returns the page with the start of the next one.
 pub(super) fn by_age<T>(
     objects: impl Iterator<Item = (Age, T)>,
-    page: Page,
+    page: PageRequest,
 ) -> (Vec<T>, Option<Age>) {
     let mut rest: Vec<(Age, T)> = objects
         .filter(|(age, _)| page.after.is_none_or(|after| *age > after))
@@ -67,7 +67,7 @@ mod tests {
         let objects = || (0..25_u128).map(|id| ((UnixMs(u64::try_from(id % 3).unwrap()), id), id));
         let (mut seen, mut after, mut pages) = (Vec::new(), None, 0);
         loop {
-            let (page, next) = by_age(objects(), Page::new(after, 10));
+            let (page, next) = by_age(objects(), PageRequest::new(after, 10));
             seen.extend(page);
             pages += 1;
             if next.is_none() {
@@ -83,7 +83,7 @@ mod tests {
     #[test]
     fn a_full_last_page_has_no_successor() {
         let objects = (0..10_u128).map(|id| ((UnixMs(0), id), id));
-        let (page, next) = by_age(objects, Page::new(None, 10));
+        let (page, next) = by_age(objects, PageRequest::new(None, 10));
         assert_eq!((page.len(), next), (10, None));
     }
 
@@ -96,7 +96,7 @@ mod tests {
             (1001, 1000),
             (u32::MAX, 1000),
         ] {
-            assert_eq!(Page::<Age>::new(None, asked).size, size);
+            assert_eq!(PageRequest::<Age>::new(None, asked).size, size);
         }
     }
 }

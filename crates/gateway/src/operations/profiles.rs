@@ -6,7 +6,7 @@ use std::sync::Arc;
 use evermint_core::command::{Command, DeleteProfile, ImportProfiles, Kind, UpdateProfile};
 use evermint_core::field::FieldError;
 use evermint_core::id::{ProfileId, ProviderType, Workspace};
-use evermint_core::profile::catalog::Found;
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshOptions};
 use evermint_core::profile::{CustomProfile, Profile, Scope};
 use evermint_core::secret::Secret;
@@ -52,7 +52,7 @@ impl Operations {
         call: &Call,
         workspace: &Workspace,
         platform: bool,
-    ) -> Result<Vec<Found>, Error> {
+    ) -> Result<Vec<CatalogEntry>, Error> {
         call.require(Role::Reader, workspace)?;
         let workspace = (!platform).then_some(workspace);
         Ok(self.ports.catalog.list(&self.state(), workspace))
@@ -64,7 +64,7 @@ impl Operations {
         call: &Call,
         workspace: &Workspace,
         id: &ProfileId,
-    ) -> Result<Found, Error> {
+    ) -> Result<CatalogEntry, Error> {
         call.require(Role::Reader, workspace)?;
         let catalog = &self.ports.catalog;
         let found = self.replica.find(|state| {

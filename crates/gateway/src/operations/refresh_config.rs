@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
 use evermint_core::id::{CredentialKey, Workspace};
-use evermint_core::profile::catalog::Found;
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshOptions};
 use evermint_core::profile::{Profile, RefreshSpec};
 use evermint_core::provider::Provider;
@@ -16,7 +16,7 @@ use evermint_core::time::UnixMs;
 use super::Operations;
 use super::long_lived::{material_text, public_text};
 use crate::auth::caller::Call;
-use crate::auth::roles::{Role, Target};
+use crate::auth::roles::{Role, RoleTarget};
 use crate::error::Error;
 use crate::validate::{RequestValidator, entry};
 
@@ -53,8 +53,10 @@ impl Operations {
     ) -> Result<CheckedRefresh, Error> {
         let (catalog, state) = (&self.ports.catalog, self.state());
         let found = catalog.of(&state, &provider.workspace, &provider.kind);
-        let speaks_for_platform = found.as_ref().is_some_and(Found::speaks_for_platform);
-        let profile = found.as_ref().map(Found::profile);
+        let speaks_for_platform = found
+            .as_ref()
+            .is_some_and(CatalogEntry::speaks_for_platform);
+        let profile = found.as_ref().map(CatalogEntry::profile);
         let key = request.key;
         if key.is_none() && !validator.has("credential_key") {
             validator.problem("credential_key", "must not be empty");
@@ -120,7 +122,9 @@ impl Operations {
             if !speaks_for_platform {
                 plan.config.fixed_urls.clear();
             }
-            let edits_all = call.require(Role::Maintainer, Target::Everywhere).is_ok();
+            let edits_all = call
+                .require(Role::Maintainer, RoleTarget::Everywhere)
+                .is_ok();
             let workspace = (!edits_all).then_some(&provider.workspace);
             self.check_plan(&mut validator, workspace, plan, &secrets)
         });

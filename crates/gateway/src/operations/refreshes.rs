@@ -40,8 +40,7 @@ pub(crate) struct RotateRequest {
     pub(crate) wait: Duration,
 }
 
-/// The outcome of a rotation.
-pub(crate) enum Rotation {
+pub(crate) enum RotationOutcome {
     /// A new value is committed.
     Minted,
     /// The mint failed.
@@ -52,7 +51,7 @@ pub(crate) enum Rotation {
 
 /// A rotation, with the state that contains its outcome.
 pub(crate) struct Rotated {
-    pub(crate) rotation: Rotation,
+    pub(crate) rotation: RotationOutcome,
     pub(crate) credential: CredentialId,
     /// The position of the request to rotate.
     pub(crate) position: Position,
@@ -148,7 +147,7 @@ impl Operations {
                     return rotation;
                 }
                 let Some(change) = changes.next().await else {
-                    return Rotation::Due;
+                    return RotationOutcome::Due;
                 };
                 let concerns = match &change.touched {
                     Touched::Keys(keys) => keys.contains(&Key::Credential(credential.clone())),
@@ -161,8 +160,8 @@ impl Operations {
         };
         let rotation = tokio::select! {
             rotation = outcome => rotation,
-            () = tokio::time::sleep(request.wait.min(WAIT_MAX)) => Rotation::Due,
-            () = self.shutdown.cancelled() => Rotation::Due,
+            () = tokio::time::sleep(request.wait.min(WAIT_MAX)) => RotationOutcome::Due,
+            () = self.shutdown.cancelled() => RotationOutcome::Due,
         };
         Ok(Rotated {
             rotation,
@@ -262,26 +261,26 @@ impl Operations {
 
 /// The outcome of a rotation; `None` while it is pending. The first ticket that is granted after the
 /// request and has ended decides.
-fn rotation(state: &State, id: &CredentialId) -> Option<Rotation> {
+fn rotation(state: &State, id: &CredentialId) -> Option<RotationOutcome> {
     let Some(credential) = state.credentials.get(id) else {
-        return Some(Rotation::Failed);
+        return Some(RotationOutcome::Failed);
     };
     let Some(refresh) = &credential.refresh else {
-        return Some(Rotation::Failed);
+        return Some(RotationOutcome::Failed);
     };
     if credential.ticket().is_some() {
         return None;
     }
-    // A mint that was already running has failed for good.
+    // A mint that was already running has failed permanently.
     if refresh.health.is_final {
-        return Some(Rotation::Failed);
+        return Some(RotationOutcome::Failed);
     }
     if refresh.due_reason == Reason::Rotate {
         return None;
     }
     let end = credential.settled.as_ref().map(|settled| settled.end);
     Some(match end {
-        Some(TicketEnd::Committed(_)) => Rotation::Minted,
-        _ => Rotation::Failed,
+        Some(TicketEnd::Committed(_)) => RotationOutcome::Minted,
+        _ => RotationOutcome::Failed,
     })
 }

@@ -14,7 +14,7 @@ use evermint_core::id::{
 };
 use evermint_core::mint::{FailureClass, MintOrder};
 use evermint_core::profile::Profile;
-use evermint_core::profile::catalog::Found;
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::RefreshOptions;
 use evermint_core::provider::Provider;
 use evermint_core::secret::{Sealed, Secret};
@@ -24,7 +24,7 @@ use evermint_seal::Context;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::dry_run::Until;
+use super::dry_run::DryRunDeadline;
 use super::long_lived::{LongLived, public_text};
 use super::material::{Sorted, is_material};
 use super::refresh_config::{CheckedRefresh, RefreshRequest};
@@ -48,10 +48,10 @@ pub(crate) struct NewProvider {
     /// Settings, and public material.
     pub(crate) config: BTreeMap<String, String>,
     /// Static credentials and material, by any name that the profile declares.
-    pub(crate) credentials: BTreeMap<String, GivenValue>,
+    pub(crate) credentials: BTreeMap<String, PlainValue>,
     /// Further settings of the minted credential.
     pub(crate) refresh: Option<RefreshRequest>,
-    pub(crate) options: Options,
+    pub(crate) options: RegistrationOptions,
 }
 
 pub(crate) struct ProviderChanges {
@@ -59,16 +59,16 @@ pub(crate) struct ProviderChanges {
     pub(crate) expected_version: Option<u64>,
     /// Settings and credentials to add or replace, as in [`NewProvider`].
     pub(crate) config: BTreeMap<String, String>,
-    pub(crate) credentials: BTreeMap<String, GivenValue>,
+    pub(crate) credentials: BTreeMap<String, PlainValue>,
     pub(crate) delete_config: Vec<String>,
     pub(crate) delete_credentials: Vec<CredentialKey>,
     /// Expiry of existing static values; `None` means that they do not expire.
     pub(crate) expires_at: BTreeMap<CredentialKey, Option<UnixMs>>,
-    pub(crate) options: Options,
+    pub(crate) options: RegistrationOptions,
 }
 
 /// Checks that the caller disables.
-pub(crate) struct Options {
+pub(crate) struct RegistrationOptions {
     /// Accepts private keys, client secrets and refresh tokens as static credentials.
     pub(crate) allow_long_lived: bool,
     /// Does not ask the issuer for a token first.
@@ -77,12 +77,12 @@ pub(crate) struct Options {
 
 /// A value that an operator gives: a static credential or material.
 #[derive(Clone)]
-pub(crate) struct GivenValue {
+pub(crate) struct PlainValue {
     pub(crate) secret: Secret,
     pub(crate) expires_at: Option<UnixMs>,
 }
 
-impl GivenValue {
+impl PlainValue {
     /// The value; requests contain only text.
     pub(super) fn text(&self) -> &str {
         self.secret.expose_str().unwrap_or_default()
@@ -113,7 +113,7 @@ impl Operations {
         let (catalog, state) = (&self.ports.catalog, self.state());
         let kind = catalog.canonical(&state, &workspace, &new.kind);
         let found = catalog.of(&state, &workspace, &kind);
-        let profile = found.as_ref().map(Found::profile);
+        let profile = found.as_ref().map(CatalogEntry::profile);
 
         let mut validator = RequestValidator::default();
         let sorted = Sorted::new(
@@ -203,7 +203,7 @@ impl Operations {
         let id = provider.id;
         let (catalog, state) = (&self.ports.catalog, self.state());
         let found = catalog.of(&state, workspace, &provider.kind);
-        let profile = found.as_ref().map(Found::profile);
+        let profile = found.as_ref().map(CatalogEntry::profile);
         let given = changes.credentials.keys().chain(changes.config.keys());
         let refreshed = profile.and_then(|profile| {
             let mut credentials = state.credentials_of(&provider);
@@ -380,7 +380,7 @@ impl Operations {
         validator: &mut RequestValidator,
         name: &Name,
         profile: Option<&Profile>,
-        served: &BTreeMap<String, GivenValue>,
+        served: &BTreeMap<String, PlainValue>,
     ) {
         for (key, given) in served {
             let Some(kind) = LongLived::of(given.text()) else {
@@ -454,7 +454,7 @@ impl Operations {
     fn seal_values(
         &self,
         provider: ProviderId,
-        values: BTreeMap<CredentialKey, GivenValue>,
+        values: BTreeMap<CredentialKey, PlainValue>,
     ) -> Result<BTreeMap<CredentialKey, StaticValue>, Error> {
         let sealed = values.into_iter().map(|(key, value)| {
             let id = CredentialId { provider, key };
@@ -475,15 +475,15 @@ fn order(credential: &CredentialId, checked: &CheckedRefresh, until: Instant) ->
         ticket: TicketId(Uuid::new_v4().as_u128()),
         config: checked.config.clone(),
         secrets: checked.secrets.clone(),
-        deadline: Arc::new(Until(until)),
+        deadline: Arc::new(DryRunDeadline(until)),
     }
 }
 
 /// Checks names and values of static credentials.
 fn static_values(
     validator: &mut RequestValidator,
-    served: BTreeMap<String, GivenValue>,
-) -> BTreeMap<CredentialKey, GivenValue> {
+    served: BTreeMap<String, PlainValue>,
+) -> BTreeMap<CredentialKey, PlainValue> {
     let mut values = BTreeMap::new();
     for (key, value) in served {
         let field = entry("credentials", &key);

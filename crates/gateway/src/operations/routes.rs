@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
 use evermint_core::id::{CredentialKey, Name, Workspace};
-use evermint_core::profile::catalog::Found;
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 
-use super::page::{List, Page};
+use super::page::{List, PageRequest};
 use super::{Operations, Written, has_changed};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
@@ -47,7 +47,7 @@ impl Operations {
             .catalog
             .of(&self.state(), &workspace, &provider.kind);
         let (mut credential, mut problem) = (new.credential, None);
-        if let Some(profile) = found.as_ref().map(Found::profile) {
+        if let Some(profile) = found.as_ref().map(CatalogEntry::profile) {
             if credential.is_none() {
                 match profile.credential_of_calls(&provider) {
                     // The provider's first credential need not be named.
@@ -99,7 +99,7 @@ impl Operations {
         &self,
         call: &Call,
         workspace: &Workspace,
-        page: Page<Name>,
+        page: PageRequest<Name>,
     ) -> Result<List<Route, Name>, Error> {
         call.require(Role::Reader, workspace)?;
         let state = self.state();

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::client::Identity;
+use evermint_core::client::IdentityRule;
 use evermint_core::command::{
     AttachProvider, Command, CreateSandbox, DeleteSandbox, DetachProvider,
 };
@@ -26,7 +26,7 @@ impl Operations {
         workspace: Workspace,
         name: Name,
         providers: &[Name],
-        identity: Option<Identity>,
+        identity: Option<IdentityRule>,
     ) -> Result<Written<Option<Arc<Sandbox>>>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
         let mut ids = Vec::with_capacity(providers.len());

@@ -17,8 +17,8 @@ use uuid::Uuid;
 use super::{Operations, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::certificate::Thumbprint;
-use crate::auth::roles::{Role, Target};
-use crate::auth::sandbox_token::{self, Chain, LIFETIME, Token, TokenError};
+use crate::auth::roles::{Role, RoleTarget};
+use crate::auth::sandbox_token::{self, LIFETIME, RenewalChain, SignedToken, TokenError};
 use crate::error::{self, Error};
 use crate::names;
 
@@ -33,11 +33,11 @@ impl Operations {
         sandbox: &Name,
         lifetime: Option<Duration>,
         certificate: Option<Thumbprint>,
-    ) -> Result<Token, Error> {
+    ) -> Result<SignedToken, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let sandbox = self.find::<Sandbox>(workspace, sandbox).await?;
         let lifetime = lifetime.unwrap_or(LIFETIME);
-        let chain = Chain {
+        let chain = RenewalChain {
             issued: self.replica.date(),
             certificate,
         };
@@ -52,7 +52,10 @@ impl Operations {
     }
 
     /// Creates a new token for the calling sandbox. The old one stays valid until it expires.
-    pub(crate) async fn renew_sandbox_token(self: &Arc<Self>, call: &Call) -> Result<Token, Error> {
+    pub(crate) async fn renew_sandbox_token(
+        self: &Arc<Self>,
+        call: &Call,
+    ) -> Result<SignedToken, Error> {
         let (claims, permit) = call.require_sandbox()?;
         let signed = claims.signed.ok_or_else(|| {
             error::denied("the platform of the sandbox renews its identity token, not the cluster")
@@ -96,7 +99,7 @@ impl Operations {
         call: &Call,
         revoke: bool,
     ) -> Result<Written<SigningKeyId>, Error> {
-        let permit = call.require(Role::Admin, Target::Everywhere)?;
+        let permit = call.require(Role::Admin, RoleTarget::Everywhere)?;
         self.replica.catch_up().await?;
         let replaces = signing::newest(&self.state()).map(|key| key.id);
         let (id, command) = self.new_signing_key(replaces, revoke)?;
@@ -142,8 +145,8 @@ impl Operations {
         permit: &Permit,
         sandbox: &Sandbox,
         lifetime: Duration,
-        chain: Chain,
-    ) -> Result<Token, Error> {
+        chain: RenewalChain,
+    ) -> Result<SignedToken, Error> {
         let (key, private) = self.signing_key(permit).await?;
         let now = self.replica.date();
         sandbox_token::sign(key, &private, sandbox, now, lifetime, chain).ok_or_else(|| {
@@ -167,6 +170,8 @@ impl Operations {
                 Err(refusal) => return Err(refusal.into()),
             }
         }
-        Err(error::internal("the signing key changes all the time"))
+        Err(error::internal(
+            "the signing key was replaced during each attempt",
+        ))
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
 use evermint_core::time::UnixMs;
 use evermint_metrics::IntCounterVec;
-use evermint_protocol::refusals::Refusals;
+use evermint_protocol::refusals::DeniedCallGroups;
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -26,7 +26,7 @@ const RECOVERY: Duration = Duration::from_secs(60);
 
 /// The calls that are not written yet.
 pub(crate) struct DeniedCalls {
-    waiting: Mutex<Refusals>,
+    waiting: Mutex<DeniedCallGroups>,
     total: IntCounterVec,
 }
 
@@ -79,7 +79,7 @@ impl DeniedCalls {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Refusals> {
+    fn lock(&self) -> MutexGuard<'_, DeniedCallGroups> {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

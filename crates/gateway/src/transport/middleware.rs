@@ -20,7 +20,7 @@ use crate::api::grpc::status;
 use crate::api::http::response;
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::{self, Call, Caller};
-use crate::auth::policy::{self, Method, Who};
+use crate::auth::policy::{self, AllowedCallers, Method};
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
@@ -115,7 +115,7 @@ impl Middleware {
     ) -> Result<(&'static Method, Caller), Error> {
         let method = policy::method(path).ok_or_else(error::unimplemented)?;
         let caller = match method.who {
-            Who::Anyone => Caller::Anyone,
+            AllowedCallers::Anyone => Caller::Anyone,
             _ => self.authenticator.identify(&credentials).await?,
         };
         Ok((method, caller))
@@ -125,7 +125,7 @@ impl Middleware {
     /// else.
     async fn admit(&self, method: &Method, call: Call, request: Request) -> Result<Request, Error> {
         policy::check(method, &call.caller)?;
-        if method.who != Who::Anyone {
+        if method.who != AllowedCallers::Anyone {
             self.rates
                 .count(&call.caller)
                 .map_err(error::rate_limited)?;
@@ -141,7 +141,7 @@ impl Middleware {
         let (mut head, body) = request.into_parts();
         head.extensions.insert(call);
         let time = self.bounds.request_time;
-        let body = if method.who == Who::Anyone {
+        let body = if method.who == AllowedCallers::Anyone {
             Body::from(
                 self.anonymous
                     .read(body, anonymous::REQUEST_MAX, time)

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use evermint_core::secret::Secret;
 use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
-use evermint_gateway::{AdminToken, Config, METHODS, Method, Oidc, Place, REASON, Web, Who};
+use evermint_gateway::{
+    AdminToken, AllowedCallers, Config, METHODS, Method, Oidc, REASON, RoleScope, Web,
+};
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
 use tonic::Code;
@@ -106,12 +108,12 @@ fn message(method: &Method, about: About) -> Option<Vec<u8>> {
         text(number("credentials").unwrap(), "x");
     }
     match (method.place, about) {
-        (Place::Anywhere | Place::Everywhere, About::Own) => {}
-        (Place::WorkspaceOrAll | Place::WorkspaceOrPlatform, About::Wide) => {
+        (RoleScope::Anywhere | RoleScope::Everywhere, About::Own) => {}
+        (RoleScope::WorkspaceOrAll | RoleScope::WorkspaceOrPlatform, About::Wide) => {
             let flag = number("all_workspaces").or(number("platform")).unwrap();
             prost::encoding::bool::encode(flag, &true, &mut message);
         }
-        (Place::Anywhere | Place::Everywhere, _) | (_, About::Wide) => return None,
+        (RoleScope::Anywhere | RoleScope::Everywhere, _) | (_, About::Wide) => return None,
         (_, About::Own) => text(number("workspace").unwrap(), "team-a"),
         (_, About::Other) => text(number("workspace").unwrap(), "team-b"),
     }
@@ -124,15 +126,15 @@ fn message(method: &Method, about: About) -> Option<Vec<u8>> {
 /// Whether an operator may make this call.
 fn may(operator: &Operator, method: &Method, about: About) -> bool {
     let needed = match method.who {
-        Who::Anyone => return true,
-        Who::Sandbox => return false,
-        Who::Operator(role) | Who::SandboxOr(role) => role,
+        AllowedCallers::Anyone => return true,
+        AllowedCallers::Sandbox => return false,
+        AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) => role,
     };
-    let needs_admin = about == About::Wide && method.place == Place::WorkspaceOrPlatform;
+    let needs_admin = about == About::Wide && method.place == RoleScope::WorkspaceOrPlatform;
     let needed = if needs_admin { Admin } else { needed };
     let there = match method.place {
-        Place::Anywhere => true,
-        Place::Everywhere => operator.everywhere,
+        RoleScope::Anywhere => true,
+        RoleScope::Everywhere => operator.everywhere,
         _ => operator.everywhere || about == About::Own,
     };
     let held = if there { operator.role } else { Known };
@@ -163,7 +165,7 @@ pub(crate) async fn guarded() -> (Harness, Signer) {
 }
 
 /// The errors for known callers that may not use a method.
-const DOOR: [&str; 2] = [
+const WRONG_CALLER: [&str; 2] = [
     "sandbox principals may not call this method",
     "this method requires a sandbox principal",
 ];
@@ -184,7 +186,7 @@ async fn let_in(
             // Errors of the method itself do not count.
             let barred = match reason {
                 Some("unauthenticated" | "role-missing" | "scope-missing") => true,
-                Some("permission-denied") => DOOR.contains(&status.message()),
+                Some("permission-denied") => WRONG_CALLER.contains(&status.message()),
                 _ => false,
             };
             (!barred, status.code())
@@ -200,7 +202,7 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
     for method in METHODS {
         let path = method.path;
         let plain = || message(method, About::Own).unwrap();
-        let anyone = method.who == Who::Anyone;
+        let anyone = method.who == AllowedCallers::Anyone;
         for token in [None, Some("hunter2"), Some("a.b.c")] {
             let (inside, code) = let_in(&harness, method, token, plain()).await;
             assert_eq!(inside, anyone, "{path} by {token:?}: {code:?}");
@@ -208,7 +210,11 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
 
         // If a sandbox omits its name, it means itself.
         let (inside, code) = let_in(&harness, method, Some(&sandbox), Vec::new()).await;
-        let its = anyone || matches!(method.who, Who::Sandbox | Who::SandboxOr(_));
+        let its = anyone
+            || matches!(
+                method.who,
+                AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_)
+            );
         assert_eq!(inside, its, "{path} by a sandbox: {code:?}");
 
         for (operator, token) in OPERATORS.iter().zip(&tokens) {
@@ -227,12 +233,16 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
         }
         // The admin token can use everything except methods for sandboxes only.
         let (inside, code) = let_in(&harness, method, Some("the-operator"), plain()).await;
-        assert_eq!(inside, method.who != Who::Sandbox, "{path}: {code:?}");
+        assert_eq!(
+            inside,
+            method.who != AllowedCallers::Sandbox,
+            "{path}: {code:?}"
+        );
     }
 }
 
 #[tokio::test]
-async fn a_method_without_a_row_is_refused_whoever_calls() {
+async fn a_method_without_a_row_is_refused_for_every_caller() {
     let (harness, _) = guarded().await;
     for path in [
         "/evermint.v1.Providers/Nothing",

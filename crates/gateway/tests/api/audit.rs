@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::audit::{Digest, digest};
+use evermint_core::audit::{AuditDigest, digest};
 use evermint_core::secret::Secret;
 use evermint_gateway::{AdminToken, Bounds, Config, Web};
 use evermint_proto::v1;
@@ -81,7 +81,7 @@ async fn a_change_says_who_asked_for_it_and_from_where() {
 }
 
 #[tokio::test]
-async fn who_received_live_tokens_or_a_sandbox_token_is_recorded() {
+async fn the_receiver_of_live_tokens_or_a_sandbox_token_is_recorded() {
     let harness = guarded().await;
     let create = v1::CreateProviderRequest {
         name: "p".to_owned(),
@@ -170,7 +170,7 @@ async fn the_trail_is_a_chain_of_digests_over_what_it_says() {
     for record in &trail.records {
         assert_eq!(record.number, end.number + 1);
         assert_eq!(record.previous, end.digest);
-        let previous = Digest(record.previous[..].try_into().unwrap());
+        let previous = AuditDigest(record.previous[..].try_into().unwrap());
         assert_eq!(digest(&previous, &record.fields).0, record.digest[..]);
         end = v1::AuditLink {
             number: record.number,

@@ -586,11 +586,11 @@ async fn the_platforms_of_the_documentation_are_matched_by_their_claims() {
 #[tokio::test]
 async fn many_clients_that_need_a_longer_lifetime_cause_one_mint() {
     let (harness, token) = start().await;
-    let patient = v1::CreateClientRequest {
+    let tolerant = v1::CreateClientRequest {
         min_lifetime_ms: 1_800_000,
-        ..request("patient")
+        ..request("tolerant")
     };
-    let client = create(&harness, patient).await;
+    let client = create(&harness, tolerant).await;
     let early = || {
         let log = harness.cluster.log();
         let early = log.iter().filter(|command| command.name() == "mint-early");

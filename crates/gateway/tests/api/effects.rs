@@ -10,7 +10,7 @@ use evermint_core::profile::Scope;
 use evermint_core::secret::{DataKeyId, Sealed};
 use evermint_core::state::State;
 use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
-use evermint_gateway::{METHODS, Who};
+use evermint_gateway::{AllowedCallers, METHODS};
 use evermint_proto::v1;
 use prost::Message;
 use reqwest::{Method, StatusCode};
@@ -598,13 +598,13 @@ fn every_method_for_operators_is_tried_or_harmless() {
         let is_tried = ACTS.iter().any(|act| act.path == path);
         let is_harmless = HARMLESS.contains(&path);
         let expected = match method.who {
-            Who::Anyone | Who::Sandbox => (false, false),
+            AllowedCallers::Anyone | AllowedCallers::Sandbox => (false, false),
             _ if is_harmless => (false, true),
             _ => (true, false),
         };
         assert_eq!((is_tried, is_harmless), expected, "{path}");
         assert!(
-            !is_harmless || method.who == Who::Operator(Reader),
+            !is_harmless || method.who == AllowedCallers::Operator(Reader),
             "{path}"
         );
     }

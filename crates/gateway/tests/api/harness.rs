@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
 use evermint_gateway::testing::{FakeCluster, WantMaterial};
-use evermint_gateway::{Bounds, Config, Error, Limits, LocalApi, Ports, Web, serve};
+use evermint_gateway::{Bounds, Config, Error, LocalApi, Ports, ReadLimits, Web, serve};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_client::AuditClient;
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -153,10 +153,10 @@ impl Drop for Harness {
 /// Plain, without a token, and with short waits.
 pub(crate) fn config() -> Config {
     Config {
-        limits: Limits {
+        limits: ReadLimits {
             catch_up: Duration::from_millis(200),
             version: "9.9.9-test",
-            ..Limits::default()
+            ..ReadLimits::default()
         },
         bounds: Bounds::default(),
         admin: None,

@@ -19,7 +19,7 @@ use crate::harness::{Harness, config, credentials};
 
 const READ: &str = "/evermint.v1.Providers/ListProviders";
 /// Timeout of every wait.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The address of the load balancer, as replicas see it.
 const BALANCER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 9);
@@ -46,7 +46,7 @@ async fn bounded(change: impl FnOnce(&mut Bounds)) -> Harness {
 
 /// Checks that other callers are served.
 async fn served(channel: &Channel) {
-    let answer = timeout(PATIENCE, call_with(channel, READ, None, Vec::new())).await;
+    let answer = timeout(TIMEOUT, call_with(channel, READ, None, Vec::new())).await;
     answer.expect("an answer in time").expect("a good one");
 }
 
@@ -113,7 +113,7 @@ fn header(path: &str) -> Vec<u8> {
 async fn closed(mut connection: TcpStream) -> Vec<u8> {
     let mut said = Vec::new();
     let mut chunk = vec![0; 4096];
-    let ended = timeout(PATIENCE, async {
+    let ended = timeout(TIMEOUT, async {
         while let Ok(n @ 1..) = connection.read(&mut chunk).await {
             said.extend_from_slice(&chunk[..n]);
         }
@@ -127,7 +127,7 @@ async fn is_greeted(connection: &mut TcpStream) -> bool {
     // Writing to a closed connection may succeed or fail.
     let _ = connection.write_all(&greeting()).await;
     let mut first = [0; 9];
-    let read = timeout(PATIENCE, connection.read_exact(&mut first)).await;
+    let read = timeout(TIMEOUT, connection.read_exact(&mut first)).await;
     read.expect("an answer or an end").is_ok()
 }
 
@@ -147,7 +147,7 @@ async fn one_address_has_so_many_connections_and_others_have_theirs() {
 
     // A closed connection makes room for another one.
     drop(first);
-    let again = timeout(PATIENCE, async {
+    let again = timeout(TIMEOUT, async {
         while !is_greeted(&mut from([127, 0, 0, 2], &harness).await).await {
             tokio::task::yield_now().await;
         }
@@ -180,7 +180,7 @@ async fn a_greeting_that_drips_or_stops_has_its_time() {
 }
 
 #[tokio::test]
-async fn a_peer_that_gives_no_sign_of_life_is_dropped_wherever_it_stopped() {
+async fn a_peer_that_stops_responding_is_dropped_wherever_it_stopped() {
     let harness = bounded(|b| {
         b.keepalive = Duration::from_millis(300);
         b.keepalive_timeout = Duration::from_secs(1);
@@ -211,7 +211,7 @@ async fn a_request_that_does_not_come_in_time_is_given_up() {
     let never = Request::new(tokio_stream::pending::<()>());
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     let path = http::uri::PathAndQuery::from_static(READ);
-    let slow = timeout(PATIENCE, grpc.client_streaming(never, path, codec)).await;
+    let slow = timeout(TIMEOUT, grpc.client_streaming(never, path, codec)).await;
     let refused = slow.expect("an answer").unwrap_err();
     assert_eq!(refused.code(), Code::DeadlineExceeded);
     assert_eq!(refused.metadata().get(REASON).unwrap(), "request-too-slow");
@@ -221,11 +221,11 @@ async fn a_request_that_does_not_come_in_time_is_given_up() {
 #[tokio::test]
 async fn unfinished_requests_without_a_login_use_up_no_memory() {
     const CHECK: &str = "/grpc.health.v1.Health/Check";
-    let harness = bounded(|b| b.request_time = PATIENCE * 10).await;
+    let harness = bounded(|b| b.request_time = TIMEOUT * 10).await;
     for server in [harness.address, balancer(&harness).await] {
         let connect = || channel(Ipv4Addr::LOCALHOST, server);
         // Only requests of operators may have this length.
-        let long = timeout(PATIENCE, unfinished(connect(), CHECK, 4 << 20)).await;
+        let long = timeout(TIMEOUT, unfinished(connect(), CHECK, 4 << 20)).await;
         let refused = long.expect("an answer before its end").unwrap_err();
         assert_eq!(refused.code(), Code::OutOfRange, "{refused:?}");
 
@@ -237,11 +237,11 @@ async fn unfinished_requests_without_a_login_use_up_no_memory() {
             });
             let mut flood: FuturesUnordered<_> = flood.collect();
             for _ in 0..400 {
-                let refused = timeout(PATIENCE, flood.next()).await;
+                let refused = timeout(TIMEOUT, flood.next()).await;
                 let refused = refused.expect("not all are kept").unwrap();
                 assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted);
             }
-            let health = timeout(PATIENCE, call_with(&connect(), CHECK, None, Vec::new())).await;
+            let health = timeout(TIMEOUT, call_with(&connect(), CHECK, None, Vec::new())).await;
             health.expect("an answer in time").expect("a good one");
         }
     }
@@ -313,7 +313,7 @@ async fn calls_that_break_the_protocol_by_the_hundred_end_their_connection() {
                 .await
                 .unwrap();
             let mut said = Vec::new();
-            let answered = timeout(PATIENCE, async {
+            let answered = timeout(TIMEOUT, async {
                 let mut chunk = vec![0; 4096];
                 while !said.windows(8).any(|w| w == b"are-you?") {
                     match connection.read(&mut chunk).await {
@@ -655,7 +655,7 @@ async fn a_watcher_that_does_not_read_is_not_queued_for() {
     let newest = harness.cluster.committed().meta.position.0;
     let mut read = 0;
     loop {
-        let message = timeout(PATIENCE, stream.message())
+        let message = timeout(TIMEOUT, stream.message())
             .await
             .expect("the newest comes");
         read += 1;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::secret::Secret;
-use evermint_gateway::{Config, LocalApi, LocalClient, Login, Oidc, Web};
+use evermint_gateway::{Config, LocalApi, LocalClient, LocalLogin, Oidc, Web};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_client::AuditClient;
 use evermint_proto::v1::providers_client::ProvidersClient;
@@ -30,7 +30,7 @@ async fn calls_of_the_same_process_need_the_login_and_the_roles_of_all_calls() {
     };
     let client = |authorization: Option<String>| LocalClient {
         address: "127.0.0.1:9".parse().unwrap(),
-        login: authorization.map(|value| Login::Header(value.parse().unwrap())),
+        login: authorization.map(|value| LocalLogin::Header(value.parse().unwrap())),
     };
     let status = api.connect(client(None)).err().unwrap();
     assert_eq!(status.code(), Code::Unavailable, "before the server runs");
@@ -78,7 +78,7 @@ async fn a_user_logs_in_with_the_id_token_of_the_same_login() {
         ..config()
     };
     let harness = Harness::with_web(config, Arc::clone(&idp) as Arc<dyn Web>).await;
-    let client = |login: Login| LocalClient {
+    let client = |login: LocalLogin| LocalClient {
         address: "127.0.0.1:9".parse().unwrap(),
         login: Some(login),
     };
@@ -117,7 +117,7 @@ async fn a_user_logs_in_with_the_id_token_of_the_same_login() {
     let create = providers.create_provider(v1::CreateProviderRequest::default());
     assert_eq!(create.await.unwrap_err().code(), Code::PermissionDenied);
     // The API does not accept the token itself.
-    let header = Login::Header(bearer(&token).parse().unwrap());
+    let header = LocalLogin::Header(bearer(&token).parse().unwrap());
     let header = LocalClient {
         login: Some(header),
         ..client.clone()

@@ -271,12 +271,12 @@ async fn rotate(harness: &Harness, wait_ms: u64) -> Result<v1::RotateCredentialR
 }
 
 /// Runs `then` as soon as the request to rotate is in the log.
-fn once_wished(harness: &Harness, then: impl FnOnce() + Send + 'static) {
+fn once_requested(harness: &Harness, then: impl FnOnce() + Send + 'static) {
     let cluster = harness.cluster.clone();
-    let wished = |c: &Command| matches!(c, Command::RotateCredential(_));
-    let before = cluster.log().into_iter().filter(wished).count();
+    let requested = |c: &Command| matches!(c, Command::RotateCredential(_));
+    let before = cluster.log().into_iter().filter(requested).count();
     tokio::spawn(async move {
-        while cluster.log().into_iter().filter(wished).count() == before {
+        while cluster.log().into_iter().filter(requested).count() == before {
             tokio::task::yield_now().await;
         }
         then();
@@ -296,7 +296,7 @@ async fn a_rotation_is_waited_for_as_long_as_asked() {
     assert_eq!(due.status.unwrap().due_reason(), v1::Reason::Rotate);
 
     let (cluster, credential) = (harness.cluster.clone(), id.clone());
-    once_wished(&harness, move || {
+    once_requested(&harness, move || {
         cluster.mint(&credential, "t2", HOUR);
     });
     let minted = rotate(&harness, 30_000).await.unwrap();
@@ -304,7 +304,7 @@ async fn a_rotation_is_waited_for_as_long_as_asked() {
     assert_eq!(minted.status.unwrap().generation, 2);
 
     let (cluster, credential) = (harness.cluster.clone(), id.clone());
-    once_wished(&harness, move || {
+    once_requested(&harness, move || {
         cluster.fail(
             &credential,
             Failure {
@@ -321,14 +321,14 @@ async fn a_rotation_is_waited_for_as_long_as_asked() {
 }
 
 #[tokio::test]
-async fn a_mint_that_was_under_way_does_not_meet_the_wish_to_rotate() {
+async fn a_mint_that_was_under_way_does_not_meet_the_request_to_rotate() {
     let harness = Harness::start().await;
     harness.provider("cloud", "STATIC", "1").await;
     harness.refresh("cloud", "TOKEN").await;
     let id = harness.credential("cloud", "TOKEN");
     let ticket = harness.cluster.grant(&id);
     let cluster = harness.cluster.clone();
-    once_wished(&harness, move || {
+    once_requested(&harness, move || {
         cluster.apply(Command::AbandonTicket(AbandonTicket {
             credential: id.clone(),
             ticket,
@@ -342,7 +342,7 @@ async fn a_mint_that_was_under_way_does_not_meet_the_wish_to_rotate() {
 }
 
 #[tokio::test]
-async fn what_has_no_refresh_cannot_be_rotated() {
+async fn a_credential_without_a_refresh_cannot_be_rotated() {
     let harness = Harness::start().await;
     assert_eq!(rotate(&harness, 0).await.unwrap_err(), Code::NotFound);
     harness.provider("cloud", "TOKEN", "1").await;
@@ -353,7 +353,7 @@ async fn what_has_no_refresh_cannot_be_rotated() {
 }
 
 #[tokio::test]
-async fn what_the_strategy_knows_to_be_secret_is_sealed_wherever_it_stands() {
+async fn secret_material_is_sealed_even_if_it_is_given_as_public() {
     let harness = Harness::start().await;
     harness.provider("cloud", "STATIC", "1").await;
     let configured = harness

@@ -49,7 +49,7 @@ async fn a_strategy_that_consumes_nothing_is_tried_to_the_end() {
 }
 
 #[tokio::test]
-async fn what_is_for_single_use_is_not_sent() {
+async fn single_use_material_is_not_sent() {
     let harness = Harness::start().await;
     harness.provider("cloud", "STATIC", "1").await;
     let configure = v1::ConfigureRefreshRequest {
@@ -118,7 +118,7 @@ async fn a_static_value_is_opened_and_its_end_is_seen() {
 }
 
 #[tokio::test]
-async fn what_is_not_there_and_a_replica_that_may_not_look_are_told_apart() {
+async fn a_missing_object_and_a_replica_that_may_not_look_are_told_apart() {
     let harness = Harness::start().await;
     assert_eq!(
         test(&harness, "TOKEN").await.unwrap_err().code(),

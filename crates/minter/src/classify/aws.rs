@@ -92,7 +92,7 @@ pub(super) fn is_of_token(code: &str) -> bool {
 
 /// An error of the Query protocol: a single one, or the first of a list, as in older services and moto.
 #[derive(Deserialize)]
-struct ErrorResponse {
+struct QueryErrorResponse {
     #[serde(rename = "Error")]
     error: Option<Detail>,
     #[serde(rename = "Errors", default)]
@@ -118,7 +118,7 @@ struct Detail {
 /// Parses an error in XML.
 pub(super) fn parse_body(body: &[u8]) -> Option<ErrorBody> {
     let text = std::str::from_utf8(body).ok()?;
-    let response: ErrorResponse = quick_xml::de::from_str(text).ok()?;
+    let response: QueryErrorResponse = quick_xml::de::from_str(text).ok()?;
     let error = response
         .error
         .or_else(|| response.errors.error.into_iter().next())?;

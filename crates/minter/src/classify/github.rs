@@ -3,10 +3,13 @@
 
 use evermint_core::mint::FailureClass;
 
-use crate::transport::Answer;
+use crate::transport::IssuerResponse;
 
 /// The class and remedy of an error; `None` if the response has no message of GitHub.
-pub(super) fn verdict(answer: &Answer, message: &str) -> Option<(FailureClass, &'static str)> {
+pub(super) fn verdict(
+    answer: &IssuerResponse,
+    message: &str,
+) -> Option<(FailureClass, &'static str)> {
     use FailureClass::{ConfigRefused, GrantRefused, Throttled};
     if message.is_empty() {
         return None;

@@ -11,8 +11,8 @@ use FailureClass::{
 };
 use Strategy::{GoogleServiceAccountJwt, OAuth2ClientCredentials, OAuth2RefreshToken};
 
-fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> Answer {
-    Answer {
+fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> IssuerResponse {
+    IssuerResponse {
         status: StatusCode::from_u16(status).unwrap(),
         headers: headers
             .iter()
@@ -23,7 +23,7 @@ fn answer(status: u16, headers: &[(&'static str, &str)], body: &str) -> Answer {
     }
 }
 
-fn classify(strategy: Strategy, answer: &Answer) -> Failure {
+fn classify(strategy: Strategy, answer: &IssuerResponse) -> Failure {
     let redactor = Redactor::new([&Secret::from("canary-0123456789-canary")]);
     let why = crate::response::read(answer, crate::response::ACCESS_TOKEN).unwrap_err();
     let classifier = ErrorClassifier {
@@ -262,7 +262,7 @@ fn the_cause_is_the_issuers_own_words() {
 }
 
 #[test]
-fn what_issuers_really_say_gets_a_remedy_that_fits() {
+fn real_errors_of_issuers_get_a_remedy_that_fits() {
     for (strategy, status, body, class, cause, word) in [
         (
             OAuth2ClientCredentials,
@@ -484,7 +484,7 @@ fn a_refusal_of_a_token_from_a_file_is_retried_for_a_while() {
             redactor: &redactor,
             proof,
         };
-        let failure = classifier.answer(&answer(400, &[], &coded(code)), Unusable::Refusal);
+        let failure = classifier.answer(&answer(400, &[], &coded(code)), UnusableResponse::Refusal);
         assert_eq!(failure.class, class, "{proof:?} {code}");
         let names_file = failure.remedy.contains("kept fresh");
         assert_eq!(names_file, class == UnknownRefusal, "{}", failure.remedy);

@@ -10,11 +10,11 @@ use serde::{Deserialize, Deserializer};
 
 use super::Outputs;
 use crate::context::Setup;
-use crate::form::Form;
+use crate::form::EncodedForm;
 use crate::lifetime;
-use crate::material::{FieldError, Format, MaterialField, list};
-use crate::response::Unusable;
-use crate::transport::Answer;
+use crate::material::{FieldError, MaterialField, MaterialFormat, list};
+use crate::response::UnusableResponse;
+use crate::transport::IssuerResponse;
 
 pub(crate) const ROLE_ARN: &str = "role_arn";
 pub(crate) const REGION: &str = "region";
@@ -37,7 +37,7 @@ const SESSION_TOKEN: &str = "session_token";
 pub(crate) const FIELDS: &[MaterialField] = &[
     MaterialField::public(
         ROLE_ARN,
-        Format::Line,
+        MaterialFormat::Line,
         "the role to assume: arn:aws:iam::…:role/…",
     )
     .required()
@@ -49,13 +49,13 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     ),
     MaterialField::public(
         REGION,
-        Format::Line,
+        MaterialFormat::Line,
         "the region of the STS endpoint, such as eu-central-1",
     )
     .checked(check_region),
     MaterialField::public(
         SESSION_NAME,
-        Format::Line,
+        MaterialFormat::Line,
         "the session name in AWS CloudTrail; default: evermint",
     )
     .checked(|name| {
@@ -67,7 +67,7 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     }),
     MaterialField::public(
         DURATION,
-        Format::Number,
+        MaterialFormat::Number,
         "session duration in seconds, 900 to 43200 and at most the role's maximum; default: 3600",
     )
     .checked(|text| match text.parse::<u32>() {
@@ -76,12 +76,12 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     }),
     MaterialField::public(
         POLICY,
-        Format::Json,
+        MaterialFormat::Json,
         "a session policy: the session may do what both the policy and the role allow",
     ),
     MaterialField::public(
         POLICY_ARNS,
-        Format::Line,
+        MaterialFormat::Line,
         "managed policies that restrict the session, at most 10, separated by commas",
     )
     .checked(|text| {
@@ -146,9 +146,9 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
 }
 
 /// A form with the action and the session parameters.
-pub(crate) fn form(setup: &Setup<'_>, action: &str) -> Form {
+pub(crate) fn form(setup: &Setup<'_>, action: &str) -> EncodedForm {
     let material = &setup.material;
-    let mut form = Form::default();
+    let mut form = EncodedForm::default();
     form.add("Action", action);
     form.add("Version", VERSION);
     form.add_some("RoleArn", material.get(ROLE_ARN));
@@ -169,7 +169,7 @@ pub(crate) fn form(setup: &Setup<'_>, action: &str) -> Form {
 
 /// The response to either action.
 #[derive(Deserialize)]
-struct Wire {
+struct StsResponse {
     #[serde(rename = "AssumeRoleResult", alias = "AssumeRoleWithWebIdentityResult")]
     result: Assumed,
 }
@@ -177,12 +177,12 @@ struct Wire {
 #[derive(Deserialize)]
 struct Assumed {
     #[serde(rename = "Credentials")]
-    credentials: Credentials,
+    credentials: StsCredentials,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Credentials {
+struct StsCredentials {
     #[serde(deserialize_with = "secret")]
     access_key_id: Secret,
     #[serde(deserialize_with = "secret")]
@@ -199,20 +199,20 @@ fn secret<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Secret, D::Error
 }
 
 /// Reads the three parts of the session's credentials.
-pub(crate) fn read(answer: &Answer) -> Result<Minted, Unusable> {
+pub(crate) fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     if !answer.status.is_success() {
-        return Err(Unusable::Refusal);
+        return Err(UnusableResponse::Refusal);
     }
     let body = answer
         .body
         .as_ref()
-        .ok_or(Unusable::Problem("a body that is too long"))?;
+        .ok_or(UnusableResponse::Problem("a body that is too long"))?;
     if body.trim_ascii().is_empty() {
-        return Err(Unusable::Problem("an empty body"));
+        return Err(UnusableResponse::Problem("an empty body"));
     }
-    let no_answer = Unusable::Problem("a body that is not a token response");
+    let no_answer = UnusableResponse::Problem("a body that is not a token response");
     let text = std::str::from_utf8(body).map_err(|_| no_answer)?;
-    let wire: Wire = quick_xml::de::from_str(text).map_err(|_| no_answer)?;
+    let wire: StsResponse = quick_xml::de::from_str(text).map_err(|_| no_answer)?;
     let session = wire.result.credentials;
     let parts = [
         &session.access_key_id,
@@ -224,7 +224,7 @@ pub(crate) fn read(answer: &Answer) -> Result<Minted, Unusable> {
         .iter()
         .any(|p| p.is_empty() || !p.expose().iter().all(is_plain))
     {
-        return Err(Unusable::Problem(
+        return Err(UnusableResponse::Problem(
             "credentials that are empty or contain invalid characters",
         ));
     }

@@ -19,9 +19,9 @@ use super::{CredentialRefresher, Grant, Outputs, aws};
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
 use crate::exchange::{Proof, send};
-use crate::material::{FieldError, Format, MaterialField, MaterialSchema, bad_material};
+use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
 use crate::redact::Redactor;
-use crate::transport::Outgoing;
+use crate::transport::IssuerRequest;
 
 /// Assumes an AWS role with a key pair.
 #[derive(Clone, Copy, Debug)]
@@ -38,20 +38,24 @@ const SCHEMA: MaterialSchema = MaterialSchema {
         &[
             MaterialField::public(
                 KEY_ID,
-                Format::Line,
+                MaterialFormat::Line,
                 "the id of the access key that may assume the role",
             )
             .required(),
-            MaterialField::secret(SECRET_KEY, Format::Line, "the secret of the access key")
-                .required(),
+            MaterialField::secret(
+                SECRET_KEY,
+                MaterialFormat::Line,
+                "the secret of the access key",
+            )
+            .required(),
             MaterialField::secret(
                 SESSION_TOKEN,
-                Format::Line,
+                MaterialFormat::Line,
                 "the session token of the access key, if it belongs to a session",
             ),
             MaterialField::public(
                 EXTERNAL_ID,
-                Format::Line,
+                MaterialFormat::Line,
                 "the external id that the role's trust policy requires",
             )
             .checked(|id| {
@@ -125,9 +129,9 @@ const FORM: &str = "application/x-www-form-urlencoded";
 /// Signs the request with
 /// [version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html), using AWS's clock if
 /// its difference is known.
-fn signed(setup: &Setup<'_>, url: &str, body: Bytes) -> Result<Outgoing, Failure> {
+fn signed(setup: &Setup<'_>, url: &str, body: Bytes) -> Result<IssuerRequest, Failure> {
     let headers = signature(setup, url, &[("content-type", FORM)], &body)?;
-    let mut outgoing = Outgoing::form_bytes(url, body);
+    let mut outgoing = IssuerRequest::form_bytes(url, body);
     for (name, value) in headers {
         outgoing = outgoing.header(name, value);
     }

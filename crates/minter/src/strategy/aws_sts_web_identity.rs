@@ -14,9 +14,9 @@ use super::{CredentialRefresher, Grant, Outputs, aws};
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
 use crate::exchange::{Proof, send};
-use crate::material::{FieldError, Format, MaterialField, MaterialSchema, bad_material};
+use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
 use crate::redact::Redactor;
-use crate::transport::Outgoing;
+use crate::transport::IssuerRequest;
 
 /// Assumes an AWS role with a token of an identity provider.
 #[derive(Clone, Copy, Debug)]
@@ -31,11 +31,11 @@ const SCHEMA: MaterialSchema = MaterialSchema {
         &[
             MaterialField::public(
                 TOKEN_FILE,
-                Format::Path,
+                MaterialFormat::Path,
                 "a file on the replicas with the identity provider's token, below issuers.token_file_dirs",
             )
             .or(TOKEN),
-    MaterialField::secret(TOKEN, Format::Line, "the identity provider's token")
+    MaterialField::secret(TOKEN, MaterialFormat::Line, "the identity provider's token")
                 .or(TOKEN_FILE),
         ],
         aws::FIELDS,
@@ -108,7 +108,7 @@ impl CredentialRefresher for AwsStsWebIdentity {
             deadline,
             &classifier,
             &url,
-            Outgoing::form(url.as_str(), form),
+            IssuerRequest::form(url.as_str(), form),
         )
         .await?;
         aws::read(&answer).map_err(|why| classifier.answer(&answer, why))

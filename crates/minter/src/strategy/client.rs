@@ -16,16 +16,16 @@ use serde_json::Value;
 use url::form_urlencoded::byte_serialize;
 
 use super::entra;
-use crate::assertion::{ALGORITHMS, Claims, Signer, certificate_of};
+use crate::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, certificate_of};
 use crate::context::Setup;
-use crate::exchange::{Client, Proof, Request};
-use crate::form::{Form, basic};
+use crate::exchange::{ExchangeRequest, Proof, RequestAuth};
+use crate::form::{EncodedForm, basic};
 use crate::lifetime;
 use crate::login::{AUTHORIZATION_CODE, DEVICE_CODE};
-use crate::material::{FieldError, Format, Material, MaterialField, bad_material};
+use crate::material::{FieldError, Material, MaterialField, MaterialFormat, bad_material};
 use crate::redact::Redactor;
 use crate::response::Tokens;
-use crate::transport::Answer;
+use crate::transport::IssuerResponse;
 
 const POST: &str = "client_secret_post";
 const BASIC: &str = "client_secret_basic";
@@ -47,11 +47,11 @@ const ASSERTION_AUDIENCE: &str = "client_assertion_audience";
 const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-bearer";
 
 /// Validity of client assertions.
-const ASSERTION_LIFE: Duration = Duration::from_secs(300);
+const ASSERTION_LIFETIME: Duration = Duration::from_secs(300);
 
 pub(crate) const CLIENT_ID: MaterialField = MaterialField::public(
     ID,
-    Format::Line,
+    MaterialFormat::Line,
     "the client's id, as registered at the issuer",
 );
 
@@ -59,45 +59,49 @@ pub(crate) const CLIENT_ID: MaterialField = MaterialField::public(
 pub(crate) const AUTHENTICATION: &[MaterialField] = &[
     MaterialField::secret(
         SECRET,
-        Format::Line,
+        MaterialFormat::Line,
         "the client's secret; a public client has none",
     ),
     MaterialField::secret(
         NEXT,
-        Format::Line,
+        MaterialFormat::Line,
         "a second client secret: used when the issuer rejects the current one, which makes a change of secrets possible without a failure",
     ),
     MaterialField::secret(
         KEY,
-        Format::Pem,
+        MaterialFormat::Pem,
         "the client's private key, for private_key_jwt",
     )
-    .checked(|pem| Signer::new(pem).map(drop)),
+    .checked(|pem| AssertionSigner::new(pem).map(drop)),
     MaterialField::public(
         FILE,
-        Format::Path,
+        MaterialFormat::Path,
         "a file on the replicas with a client assertion (workload identity)",
     ),
     MaterialField::public(
         AUTH,
-        Format::OneOf(&[POST, BASIC, KEY_JWT]),
+        MaterialFormat::OneOf(&[POST, BASIC, KEY_JWT]),
         "the client authentication method; default: client_secret_post, or private_key_jwt with a key",
     ),
-    MaterialField::public(KEY_ID, Format::Line, "the id of the client's private key"),
+    MaterialField::public(
+        KEY_ID,
+        MaterialFormat::Line,
+        "the id of the client's private key",
+    ),
     MaterialField::public(
         ALGORITHM,
-        Format::OneOf(ALGORITHMS),
+        MaterialFormat::OneOf(ALGORITHMS),
         "the signature algorithm of assertions; default: the one that matches the key",
     ),
     MaterialField::public(
         CERTIFICATE,
-        Format::Pem,
+        MaterialFormat::Pem,
         "the certificate of the client's private key, for Microsoft Entra",
     )
     .checked(|pem| certificate_of(pem).map(drop)),
     MaterialField::public(
         ASSERTION_AUDIENCE,
-        Format::Line,
+        MaterialFormat::Line,
         "the audience of client assertions; default: the token endpoint",
     ),
 ];
@@ -106,12 +110,12 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
 pub(crate) const TARGET: &[MaterialField] = &[
     MaterialField::public(
         "audience",
-        Format::Line,
+        MaterialFormat::Line,
         "the audience of the token, for issuers that require it (Auth0 and others)",
     ),
     MaterialField::public(
         "resource",
-        Format::Line,
+        MaterialFormat::Line,
         "the resource of the token (RFC 8707)",
     ),
 ];
@@ -137,35 +141,35 @@ const MEANINGS: [(&str, FailureClass); 3] = [
 pub(crate) const DIALECT: &[MaterialField] = &[
     MaterialField::public(
         GRANT_TYPE,
-        Format::Line,
+        MaterialFormat::Line,
         "the issuer's own grant type, such as Zoom's account_credentials",
     ),
     MaterialField::public(
         REQUEST_FORMAT,
-        Format::OneOf(&["form", "json"]),
+        MaterialFormat::OneOf(&["form", "json"]),
         "the encoding of the request; default: form",
     ),
     MaterialField::public(
         TOKEN_FIELD,
-        Format::Line,
+        MaterialFormat::Line,
         "the field of the response with the token, such as id_token or authed_user.access_token; default: access_token",
     )
     .checked(check_path),
     MaterialField::public(
         REFRESH_TOKEN_FIELD,
-        Format::Line,
+        MaterialFormat::Line,
         "the field of the response with a new refresh token; default: refresh_token",
     )
     .checked(check_path),
     MaterialField::public(
         EXPIRY_FIELD,
-        Format::Line,
+        MaterialFormat::Line,
         "the field of the response with the lifetime or the expiry of the token; default: expires_in and similar names",
     )
     .checked(check_path),
     MaterialField::public(
         RETRY_HEADER,
-        Format::Line,
+        MaterialFormat::Line,
         "the header that says how long to wait after too many requests; default: retry-after, or the reset of a rate limit",
     )
     .checked(|name| match HeaderName::from_str(name) {
@@ -174,12 +178,12 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     }),
     MaterialField::public(
         "param.*",
-        Format::Line,
+        MaterialFormat::Line,
         "an additional parameter of the request: param.account_id=…",
     ),
     MaterialField::public(
         "header.*",
-        Format::Line,
+        MaterialFormat::Line,
         "an additional header of the request: header.notion-version=…",
     )
     .checked(|text| match HeaderValue::from_str(text) {
@@ -188,7 +192,7 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     }),
     MaterialField::public(
         "error.*",
-        Format::OneOf(&[MEANINGS[0].0, MEANINGS[1].0, MEANINGS[2].0]),
+        MaterialFormat::OneOf(&[MEANINGS[0].0, MEANINGS[1].0, MEANINGS[2].0]),
         "the meaning of the issuer's own error code: the grant has ended, the client or the request is wrong, or try later: error.token_dead=grant",
     ),
 ];
@@ -211,7 +215,7 @@ fn check_path(path: &str) -> Result<(), String> {
 }
 
 /// The time to wait after too many requests, if the material names the header with it.
-pub(crate) fn pause(material: &Material<'_>, answer: &Answer) -> Option<u64> {
+pub(crate) fn pause(material: &Material<'_>, answer: &IssuerResponse) -> Option<u64> {
     let value = answer.headers.get(material.get(RETRY_HEADER)?)?;
     let now = answer.date().unwrap_or(answer.received_at);
     let pause = lifetime::of_field(&Value::from(value.to_str().ok()?), now)?;
@@ -279,7 +283,7 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     // An invalid key is reported by the check of its own field.
     if material
         .get(KEY)
-        .is_some_and(|pem| Signer::new(pem).is_ok())
+        .is_some_and(|pem| AssertionSigner::new(pem).is_ok())
         && let Err((field, problem)) = signer(material)
     {
         errors.push(FieldError::new(field, problem));
@@ -328,13 +332,13 @@ pub(crate) async fn request(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
     grant_type: &str,
-) -> Result<Request, Failure> {
+) -> Result<ExchangeRequest, Failure> {
     let material = &setup.material;
     // The issuer's own grant type replaces the one for refreshes, not the ones for logins.
     let is_login = matches!(grant_type, AUTHORIZATION_CODE | DEVICE_CODE);
     let own = material.get(GRANT_TYPE).filter(|_| !is_login);
     let grant_type = own.unwrap_or(grant_type);
-    let mut request = prove(setup, deadline, Form::new(grant_type)).await?;
+    let mut request = prove(setup, deadline, EncodedForm::new(grant_type)).await?;
     request.is_json = material.get(REQUEST_FORMAT) == Some("json");
     let place = |name: &str| material.get(name).map(str::to_owned);
     if let Some(field) = place(TOKEN_FIELD) {
@@ -368,13 +372,13 @@ pub(crate) async fn request(
 pub(crate) async fn prove(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
-    form: Form,
-) -> Result<Request, Failure> {
-    let mut request = Request {
+    form: EncodedForm,
+) -> Result<ExchangeRequest, Failure> {
+    let mut request = ExchangeRequest {
         url: entra::token_url(setup),
         form,
         redactor: Redactor::new(setup.material.secrets()),
-        ..Request::default()
+        ..ExchangeRequest::default()
     };
     authenticate(setup, deadline, &mut request).await?;
     Ok(request)
@@ -402,7 +406,7 @@ pub(crate) fn in_use(material: &Material<'_>, tokens: &Tokens) -> Option<(String
 async fn authenticate(
     setup: &Setup<'_>,
     deadline: &Arc<dyn MintDeadline>,
-    request: &mut Request,
+    request: &mut ExchangeRequest,
 ) -> Result<(), Failure> {
     let material = &setup.material;
     let Some(id) = material.get(ID) else {
@@ -410,7 +414,7 @@ async fn authenticate(
     };
     let is_basic = material.get(AUTH) == Some(BASIC);
     let mut by_secret = |secret: &Secret| {
-        let mut client = Client::default();
+        let mut client = RequestAuth::default();
         if is_basic {
             client.authorization = Some(header(id, secret, &mut request.redactor));
         } else {
@@ -429,11 +433,11 @@ async fn authenticate(
     if material.has(KEY) {
         let signer = signer(material).map_err(|(field, p)| bad_material(field, &p))?;
         let now = setup.context.skews.now(&request.url);
-        let claims = Claims {
+        let claims = AssertionClaims {
             iss: id,
             sub: Some(id),
             aud: material.get(ASSERTION_AUDIENCE).unwrap_or(&request.url),
-            ..Claims::dated(now, ASSERTION_LIFE)
+            ..AssertionClaims::dated(now, ASSERTION_LIFETIME)
         };
         let assertion = signer.sign(&claims, KEY)?;
         request.add_assertion(assertion.as_bytes());
@@ -447,7 +451,7 @@ async fn authenticate(
     Ok(())
 }
 
-impl Request {
+impl ExchangeRequest {
     fn add_assertion(&mut self, assertion: &[u8]) {
         self.redactor.add(assertion);
         let form = &mut self.client.form;
@@ -466,9 +470,9 @@ fn header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
 }
 
 /// The signer of client assertions. The error names the wrong field.
-fn signer(material: &Material<'_>) -> Result<Signer, (&'static str, String)> {
+fn signer(material: &Material<'_>) -> Result<AssertionSigner, (&'static str, String)> {
     let pem = material.get(KEY).ok_or((KEY, "is missing".to_owned()))?;
-    let mut signer = Signer::new(pem)
+    let mut signer = AssertionSigner::new(pem)
         .map_err(|problem| (KEY, problem))?
         .key_id(material.get(KEY_ID));
     if let Some(name) = material.get(ALGORITHM) {

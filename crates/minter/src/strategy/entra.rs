@@ -2,7 +2,7 @@
 //! [Microsoft's table of clouds](https://learn.microsoft.com/entra/identity-platform/authentication-national-cloud).
 
 use crate::context::Setup;
-use crate::material::{FieldError, Format, MaterialField};
+use crate::material::{FieldError, MaterialField, MaterialFormat};
 
 const TENANT: &str = "tenant_id";
 const AUTHORITY: &str = "authority_host";
@@ -13,7 +13,7 @@ const PUBLIC: &str = "login.microsoftonline.com";
 pub(crate) const FIELDS: &[MaterialField] = &[
     MaterialField::public(
         TENANT,
-        Format::Line,
+        MaterialFormat::Line,
         "the Microsoft Entra tenant, instead of a token endpoint",
     )
     .checked(|tenant| {
@@ -26,7 +26,7 @@ pub(crate) const FIELDS: &[MaterialField] = &[
     }),
     MaterialField::public(
         AUTHORITY,
-        Format::OneOf(&[
+        MaterialFormat::OneOf(&[
             PUBLIC,
             "login.microsoftonline.us",
             "login.partner.microsoftonline.cn",

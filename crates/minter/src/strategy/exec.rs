@@ -16,10 +16,10 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{CredentialRefresher, Grant, Outputs};
-use crate::command::{CommandLine, NotRun, Printed, run};
+use crate::command::{CommandLine, CommandOutput, NotRun, run};
 use crate::context::Setup;
 use crate::lifetime;
-use crate::material::{FieldError, Format, MaterialField, MaterialSchema, bad_material};
+use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
 use crate::redact::Redactor;
 
 /// Mints by running a command on the replica.
@@ -39,7 +39,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     strategy: Strategy::Exec,
     parts: &[&[MaterialField::public(
         COMMAND,
-        Format::Line,
+        MaterialFormat::Line,
         "the name of a command in the replicas' configuration: a name in exec.commands",
     )
     .required()]],
@@ -48,7 +48,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
 /// The output of a command. Its texts are converted to secrets without a copy.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Wire {
+struct ExecOutput {
     token: String,
     #[serde(default)]
     expires_in: Value,
@@ -143,7 +143,7 @@ fn not_run(name: &str, why: NotRun) -> Failure {
     }
 }
 
-fn read(name: &str, line: &CommandLine, printed: &Printed) -> Result<Minted, Failure> {
+fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minted, Failure> {
     if !printed.status.success() {
         let class = match printed.status.code() {
             Some(TEMPFAIL) | None => FailureClass::Transient,
@@ -170,7 +170,7 @@ fn read(name: &str, line: &CommandLine, printed: &Printed) -> Result<Minted, Fai
     };
     let output = printed.output.as_ref().ok_or_else(|| refused("too much"))?;
     // The parser's own error text could contain the token.
-    let wire: Wire = serde_json::from_slice(output)
+    let wire: ExecOutput = serde_json::from_slice(output)
         .map_err(|_| refused(r#"no JSON of the form {"token": "…", "expires_in": 3600}"#))?;
     let is_plain = |text: &str| !text.is_empty() && !text.contains('\0');
     if !is_plain(&wire.token) || !wire.outputs.values().all(|value| is_plain(value)) {

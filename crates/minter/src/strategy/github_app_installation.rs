@@ -16,18 +16,18 @@ use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
 use super::{CredentialRefresher, Grant};
-use crate::assertion::{Claims, Signer};
+use crate::assertion::{AssertionClaims, AssertionSigner};
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
 use crate::exchange::{Proof, send};
 use crate::lifetime;
 use crate::material::{
-    FieldError, Format, MaterialField, MaterialSchema, bad_material, list, object,
+    FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material, list, object,
 };
 use crate::redact::Redactor;
-use crate::response::{self, Unusable};
+use crate::response::{self, UnusableResponse};
 use crate::revocation::RevocationOutcome;
-use crate::transport::{Answer, Outgoing};
+use crate::transport::{IssuerRequest, IssuerResponse};
 
 /// Mints tokens for an installation of a GitHub App.
 #[derive(Clone, Copy, Debug)]
@@ -36,7 +36,7 @@ pub struct GitHubAppInstallation;
 const PUBLIC_API: &str = "https://api.github.com";
 
 /// GitHub allows ten minutes on its own clock; the timestamp is one minute in the past.
-const JWT_LIFE: Duration = Duration::from_secs(9 * 60);
+const JWT_LIFETIME: Duration = Duration::from_secs(9 * 60);
 const BACKDATE: Duration = Duration::from_secs(60);
 
 /// Maximum number of repositories for one token.
@@ -54,7 +54,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     parts: &[&[
         MaterialField::public(
             APP_ID,
-            Format::Line,
+            MaterialFormat::Line,
             "the app's client id (preferred) or app id",
         )
         .required()
@@ -68,17 +68,21 @@ const SCHEMA: MaterialSchema = MaterialSchema {
         }),
         MaterialField::secret(
             PRIVATE_KEY,
-            Format::Pem,
+            MaterialFormat::Pem,
             "the app's private key: RSA, in PEM",
         )
         .required()
-        .checked(|pem| Signer::rsa(pem).map(drop)),
-        MaterialField::public(INSTALLATION, Format::Line, "the id of the installation")
-            .required()
-            .checked(|id| number(id).map(drop)),
+        .checked(|pem| AssertionSigner::rsa(pem).map(drop)),
+        MaterialField::public(
+            INSTALLATION,
+            MaterialFormat::Line,
+            "the id of the installation",
+        )
+        .required()
+        .checked(|id| number(id).map(drop)),
         MaterialField::public(
             REPOSITORIES,
-            Format::Line,
+            MaterialFormat::Line,
             "restricts the token to these repositories: names without owner, separated by commas",
         )
         .checked(|names| {
@@ -92,13 +96,13 @@ const SCHEMA: MaterialSchema = MaterialSchema {
         }),
         MaterialField::public(
             REPOSITORY_IDS,
-            Format::Line,
+            MaterialFormat::Line,
             "restricts the token to these repositories: ids, separated by commas",
         )
         .checked(|ids| at_most(repository_ids(ids)?.len())),
         MaterialField::public(
             PERMISSIONS,
-            Format::Json,
+            MaterialFormat::Json,
             r#"restricts the token to these permissions: {"contents":"read"}"#,
         )
         .checked(|text| permissions(text).map(drop)),
@@ -187,11 +191,12 @@ const API_VERSION: (HeaderName, HeaderValue) = (
 /// The JWT that authenticates the app, using GitHub's clock if its difference is known.
 fn jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let key = setup.material.require(PRIVATE_KEY)?;
-    let signer = Signer::rsa(key).map_err(|problem| bad_material(PRIVATE_KEY, &problem))?;
+    let signer =
+        AssertionSigner::rsa(key).map_err(|problem| bad_material(PRIVATE_KEY, &problem))?;
     let now = setup.context.skews.now(url);
-    let claims = Claims {
+    let claims = AssertionClaims {
         iss: setup.material.require(APP_ID)?,
-        ..Claims::dated(now.checked_sub(BACKDATE).unwrap_or(now), JWT_LIFE)
+        ..AssertionClaims::dated(now.checked_sub(BACKDATE).unwrap_or(now), JWT_LIFETIME)
     };
     signer.sign(&claims, PRIVATE_KEY)
 }
@@ -210,7 +215,7 @@ fn bearer(token: &[u8], material: &str) -> Result<HeaderValue, Failure> {
 }
 
 #[derive(Deserialize)]
-struct Wire {
+struct InstallationToken {
     #[serde(default)]
     token: String,
     #[serde(default)]
@@ -219,8 +224,8 @@ struct Wire {
     permissions: BTreeMap<String, Value>,
 }
 
-fn read(answer: &Answer) -> Result<Minted, Unusable> {
-    let wire: Wire = response::json(answer)?;
+fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
+    let wire: InstallationToken = response::json(answer)?;
     let token = response::token(Some(Secret::from(wire.token)), "no token")?;
     let granted = wire.permissions.iter();
     let granted = granted.filter_map(|(name, level)| Some(format!("{name}:{}", level.as_str()?)));
@@ -274,7 +279,7 @@ impl CredentialRefresher for GitHubAppInstallation {
         };
         let mut redactor = Redactor::new(setup.material.secrets());
         redactor.add(token.expose());
-        let outgoing = Outgoing::bare(Method::DELETE, url)
+        let outgoing = IssuerRequest::bare(Method::DELETE, url)
             .header(ACCEPT, JSON)
             .header(API_VERSION.0, API_VERSION.1)
             .header(AUTHORIZATION, bearer(token.expose(), "token")?);
@@ -289,7 +294,7 @@ impl CredentialRefresher for GitHubAppInstallation {
             status if status.is_success() || status == StatusCode::UNAUTHORIZED => {
                 Ok(RevocationOutcome::Revoked)
             }
-            _ => Err(classifier.answer(&answer, Unusable::Refusal)),
+            _ => Err(classifier.answer(&answer, UnusableResponse::Refusal)),
         }
     }
 
@@ -302,7 +307,7 @@ impl CredentialRefresher for GitHubAppInstallation {
         let jwt = jwt(setup, &url)?;
         let mut redactor = Redactor::new(setup.material.secrets());
         redactor.add(jwt.as_bytes());
-        let outgoing = Outgoing::json(url.as_str(), &body(setup)?)
+        let outgoing = IssuerRequest::json(url.as_str(), &body(setup)?)
             .header(ACCEPT, JSON)
             .header(API_VERSION.0, API_VERSION.1)
             .header(AUTHORIZATION, bearer(jwt.as_bytes(), APP_ID)?);

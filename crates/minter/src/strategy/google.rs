@@ -18,8 +18,8 @@ use crate::context::Setup;
 use crate::exchange::{Proof, send};
 use crate::material::{FieldError, bad_material};
 use crate::redact::Redactor;
-use crate::response::Unusable;
-use crate::transport::{Answer, Outgoing};
+use crate::response::UnusableResponse;
+use crate::transport::{IssuerRequest, IssuerResponse};
 use crate::{lifetime, response};
 
 /// Google's token endpoint, and its other names in credential files.
@@ -121,11 +121,11 @@ pub(crate) struct Impersonation {
     /// Other service accounts between the caller and this one.
     pub(crate) delegates: Vec<String>,
     /// The requested validity in seconds.
-    pub(crate) life_secs: u32,
+    pub(crate) lifetime_secs: u32,
 }
 
 /// Default validity of a service account's token in seconds.
-pub(crate) const LIFE: u32 = 3_600;
+pub(crate) const LIFETIME: u32 = 3_600;
 
 impl Impersonation {
     /// The endpoint and the field that determines it. Google's own endpoint need not be in the list of allowed ones.
@@ -153,7 +153,7 @@ impl Impersonation {
         if scopes.is_empty() {
             scopes.push(CLOUD_PLATFORM.to_owned());
         }
-        let mut body = json!({"scope": scopes, "lifetime": format!("{}s", self.life_secs)});
+        let mut body = json!({"scope": scopes, "lifetime": format!("{}s", self.lifetime_secs)});
         if !self.delegates.is_empty() {
             body["delegates"] = json!(self.delegates);
         }
@@ -166,7 +166,7 @@ impl Impersonation {
             redactor: &Redactor::new([token]),
             proof: Proof::Static,
         };
-        let outgoing = Outgoing::json(url.as_str(), &body).header(AUTHORIZATION, bearer);
+        let outgoing = IssuerRequest::json(url.as_str(), &body).header(AUTHORIZATION, bearer);
         let answer = send(setup, deadline, &classifier, &url, outgoing).await?;
         impersonated(&answer).map_err(|why| classifier.answer(&answer, why))
     }
@@ -197,7 +197,7 @@ pub(crate) fn source(text: &str) -> (&str, Option<Impersonation>) {
             let impersonation = Impersonation {
                 url: file.service_account_impersonation_url,
                 delegates: file.delegates,
-                life_secs: LIFE,
+                lifetime_secs: LIFETIME,
             };
             (source.get(), Some(impersonation))
         }
@@ -214,7 +214,7 @@ pub(crate) fn is_foreign(universe: Option<&str>) -> bool {
 pub(crate) const UNIVERSE: &str = "googleapis.com";
 
 /// Parses the response of `generateAccessToken`.
-fn impersonated(answer: &Answer) -> Result<Minted, Unusable> {
+fn impersonated(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Wire {
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn an_end_is_read_as_rfc_3339_writes_it() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_793_613_600);
-        for (end, life) in [
+        for (end, lifetime) in [
             (json!("2026-11-02T11:00:00Z"), Some(3_600)),
             (json!("2026-11-02T10:00:00Z"), Some(0)),
             (json!("2046-11-02T10:00:00Z"), None),
@@ -264,7 +264,7 @@ mod tests {
         ] {
             assert_eq!(
                 lifetime_of(&end, now),
-                life.map(Duration::from_secs),
+                lifetime.map(Duration::from_secs),
                 "{end}"
             );
         }

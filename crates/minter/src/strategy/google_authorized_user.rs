@@ -14,10 +14,10 @@ use zeroize::Zeroizing;
 
 use super::{CredentialRefresher, Grant, google};
 use crate::context::Setup;
-use crate::exchange::{Request, exchange};
-use crate::form::Form;
+use crate::exchange::{ExchangeRequest, exchange};
+use crate::form::EncodedForm;
 use crate::material::{
-    FieldError, Format, Material, MaterialField, MaterialSchema, bad_material, line,
+    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, line,
 };
 use crate::redact::Redactor;
 use crate::revocation::{self, RevocationOutcome};
@@ -36,14 +36,14 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     parts: &[&[
         MaterialField::secret(
             FILE,
-            Format::Json,
+            MaterialFormat::Json,
             "the content of the file application_default_credentials.json",
         )
         .or("client_id, client_secret and refresh_token")
         .checked(|text| UserFile::parse(text).map(drop)),
-        MaterialField::public(ID, Format::Line, "the client's id").or(FILE),
-        MaterialField::secret(SECRET, Format::Line, "the client's secret").or(FILE),
-        MaterialField::secret(REFRESH_TOKEN, Format::Line, "the refresh token").or(FILE),
+        MaterialField::public(ID, MaterialFormat::Line, "the client's id").or(FILE),
+        MaterialField::secret(SECRET, MaterialFormat::Line, "the client's secret").or(FILE),
+        MaterialField::secret(REFRESH_TOKEN, MaterialFormat::Line, "the refresh token").or(FILE),
     ]],
 };
 
@@ -163,11 +163,11 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         token: &Secret,
         hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        let request = Request {
+        let request = ExchangeRequest {
             url: String::new(),
-            form: Form::default(),
+            form: EncodedForm::default(),
             redactor: Redactor::new(setup.material.secrets()),
-            ..Request::default()
+            ..ExchangeRequest::default()
         };
         revocation::request(setup, deadline, request, token, hint).await
     }
@@ -178,7 +178,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         deadline: &Arc<dyn MintDeadline>,
     ) -> Result<Minted, Failure> {
         let user = User::of(&setup.material)?;
-        let mut form = Form::new("refresh_token");
+        let mut form = EncodedForm::new("refresh_token");
         form.add(ID, user.client_id.as_bytes());
         form.add(SECRET, user.client_secret.expose());
         form.add(REFRESH_TOKEN, user.refresh_token.expose());
@@ -186,11 +186,11 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         if !setup.config.scopes.is_empty() && impersonation.is_none() {
             form.add("scope", setup.config.scopes.join(" "));
         }
-        let request = Request {
+        let request = ExchangeRequest {
             url: google::checked(setup, endpoint(setup))?,
             form,
             redactor: Redactor::new([&user.client_secret, &user.refresh_token]),
-            ..Request::default()
+            ..ExchangeRequest::default()
         };
         let account = match impersonation {
             Some(account) => Some((google::checked(setup, account.endpoint(FILE))?, account)),

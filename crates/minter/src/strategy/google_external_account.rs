@@ -24,14 +24,14 @@ use super::google::Impersonation;
 use super::{CredentialRefresher, Grant, aws, google, oauth2_token_exchange};
 use crate::classify::ErrorClassifier;
 use crate::context::Setup;
-use crate::exchange::{Client, Proof, Request, TOKEN_EXCHANGE, exchange, send};
-use crate::form::{Form, basic};
+use crate::exchange::{ExchangeRequest, Proof, RequestAuth, TOKEN_EXCHANGE, exchange, send};
+use crate::form::{EncodedForm, basic};
 use crate::material::{
-    FieldError, Format, Material, MaterialField, MaterialSchema, bad_material, line,
+    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, line,
 };
 use crate::redact::Redactor;
-use crate::response::{self, Unusable};
-use crate::transport::Outgoing;
+use crate::response::{self, UnusableResponse};
+use crate::transport::IssuerRequest;
 
 /// Mints Google tokens with workload identity federation.
 #[derive(Clone, Copy, Debug)]
@@ -57,18 +57,22 @@ const UNLISTED_URL: &str = "takes its token from a URL (credential_source.url), 
 const AWS: &[MaterialField] = &[
     MaterialField::public(
         KEY_ID,
-        Format::Line,
+        MaterialFormat::Line,
         "the id of the access key, if the source is AWS",
     ),
-    MaterialField::secret(SECRET_KEY, Format::Line, "the secret of the access key"),
+    MaterialField::secret(
+        SECRET_KEY,
+        MaterialFormat::Line,
+        "the secret of the access key",
+    ),
     MaterialField::secret(
         SESSION_TOKEN,
-        Format::Line,
+        MaterialFormat::Line,
         "the session token of the access key",
     ),
     MaterialField::public(
         aws::REGION,
-        Format::Line,
+        MaterialFormat::Line,
         "the region of AWS, such as eu-central-1",
     )
     .checked(aws::check_region),
@@ -81,42 +85,43 @@ const SCHEMA: MaterialSchema = MaterialSchema {
         &[
             MaterialField::secret(
                 FILE,
-                Format::Json,
+                MaterialFormat::Json,
                 "the configuration file of the external account",
             )
             .or("audience")
-            .checked(|text| Account::parse(text).map(drop)),
+            .checked(|text| ExternalAccount::parse(text).map(drop)),
             MaterialField::public(
                 AUDIENCE,
-                Format::Line,
+                MaterialFormat::Line,
                 "the workload identity provider: //iam.googleapis.com/projects/…/providers/…",
             )
             .or(FILE),
             MaterialField::public(
                 TOKEN_FILE,
-                Format::Path,
+                MaterialFormat::Path,
                 "a file on the replicas with the token to exchange",
             )
             .or(TOKEN),
-            MaterialField::secret(TOKEN, Format::Line, "the token to exchange").or(TOKEN_FILE),
+            MaterialField::secret(TOKEN, MaterialFormat::Line, "the token to exchange")
+                .or(TOKEN_FILE),
             MaterialField::public(
                 TOKEN_TYPE,
-                Format::Line,
+                MaterialFormat::Line,
                 "the URI of its type; default: urn:ietf:params:oauth:token-type:jwt",
             )
             .checked(oauth2_token_exchange::uri),
             MaterialField::public(
                 EMAIL,
-                Format::Line,
+                MaterialFormat::Line,
                 "the email address of the service account to impersonate",
             )
             .checked(email),
             MaterialField::public(
                 LIFETIME,
-                Format::Number,
+                MaterialFormat::Number,
                 "validity of the service account's token in seconds, 600 to 43200; default: 3600",
             )
-            .checked(|text| life(text).map(drop)),
+            .checked(|text| lifetime(text).map(drop)),
         ],
     ],
 };
@@ -130,14 +135,14 @@ fn email(text: &str) -> Result<(), String> {
     }
 }
 
-fn life(text: &str) -> Result<u32, String> {
+fn lifetime(text: &str) -> Result<u32, String> {
     let seconds = text.parse().ok().filter(|s| (600..=43_200).contains(s));
     seconds.ok_or_else(|| "is not between 600 and 43200 seconds".to_owned())
 }
 
 /// The external account, from Google's file or from the fields.
 #[derive(Default, Deserialize)]
-struct Account {
+struct ExternalAccount {
     #[serde(rename = "type", default)]
     kind: String,
     #[serde(default)]
@@ -146,7 +151,7 @@ struct Account {
     subject_token_type: String,
     token_url: Option<String>,
     #[serde(default)]
-    credential_source: Source,
+    credential_source: SubjectSource,
     service_account_impersonation_url: Option<String>,
     #[serde(default)]
     service_account_impersonation: Requested,
@@ -168,7 +173,7 @@ struct Requested {
 
 /// The source of the foreign token.
 #[derive(Default, Deserialize)]
-struct Source {
+struct SubjectSource {
     file: Option<String>,
     #[serde(default)]
     format: TokenFormat,
@@ -191,7 +196,7 @@ enum TokenFormat {
     },
 }
 
-impl Account {
+impl ExternalAccount {
     fn parse(text: &str) -> Result<Self, String> {
         let account: Self = google::file(text)?;
         google::check_kind(&account.kind, "external_account")?;
@@ -232,8 +237,8 @@ impl Account {
             ));
         }
         if let Some(text) = material.get(LIFETIME) {
-            let life = life(text).map_err(|problem| (LIFETIME, problem))?;
-            account.service_account_impersonation.token_lifetime_seconds = Some(life);
+            let lifetime = lifetime(text).map_err(|problem| (LIFETIME, problem))?;
+            account.service_account_impersonation.token_lifetime_seconds = Some(lifetime);
         }
         Ok(account)
     }
@@ -248,11 +253,11 @@ impl Account {
 
     /// The service account to impersonate.
     fn impersonation(&self) -> Option<Impersonation> {
-        let life = self.service_account_impersonation.token_lifetime_seconds;
+        let lifetime = self.service_account_impersonation.token_lifetime_seconds;
         Some(Impersonation {
             url: self.service_account_impersonation_url.clone()?,
             delegates: Vec::new(),
-            life_secs: life.unwrap_or(google::LIFE),
+            lifetime_secs: lifetime.unwrap_or(google::LIFETIME),
         })
     }
 
@@ -288,7 +293,7 @@ impl Account {
         if !setup.context.transport.is_listed(url) {
             return Err(bad_material(FILE, UNLISTED_URL));
         }
-        let mut outgoing = Outgoing::bare(Method::GET, url);
+        let mut outgoing = IssuerRequest::bare(Method::GET, url);
         for (name, text) in &self.credential_source.headers {
             if let (Ok(name), Ok(mut text)) =
                 (name.parse::<HeaderName>(), text.parse::<HeaderValue>())
@@ -305,7 +310,7 @@ impl Account {
         let answer = send(setup, deadline, &classifier, url, outgoing).await?;
         match answer.body.as_ref().filter(|_| answer.status.is_success()) {
             Some(body) => Ok(Secret::new(body.trim_ascii())),
-            None => Err(classifier.answer(&answer, Unusable::Refusal)),
+            None => Err(classifier.answer(&answer, UnusableResponse::Refusal)),
         }
     }
 
@@ -356,7 +361,7 @@ impl Account {
             Some(_) => google::CLOUD_PLATFORM.to_owned(),
             None => setup.config.scopes.join(" "),
         };
-        let mut form = Form::new(TOKEN_EXCHANGE);
+        let mut form = EncodedForm::new(TOKEN_EXCHANGE);
         form.add("audience", &self.audience);
         form.add("scope", scope);
         form.add("requested_token_type", ACCESS_TOKEN);
@@ -371,16 +376,16 @@ impl Account {
         if let (None, Some(project)) = (&client, &self.workforce_pool_user_project) {
             form.add("options", json!({"userProject": project}).to_string());
         }
-        let request = Request {
+        let request = ExchangeRequest {
             url: google::checked(setup, self.endpoint(setup))?,
             form,
-            client: Client {
+            client: RequestAuth {
                 authorization: client,
-                ..Client::default()
+                ..RequestAuth::default()
             },
             redactor,
             proof,
-            ..Request::default()
+            ..ExchangeRequest::default()
         };
         exchange(setup, deadline, request).await
     }
@@ -400,7 +405,7 @@ impl CredentialRefresher for GoogleExternalAccount {
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        let Ok(account) = Account::of(&setup.material) else {
+        let Ok(account) = ExternalAccount::of(&setup.material) else {
             return Vec::new();
         };
         let mut endpoints = vec![account.endpoint(setup)];
@@ -411,7 +416,7 @@ impl CredentialRefresher for GoogleExternalAccount {
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let material = &setup.material;
         let mut errors = material.check_either(FILE, &[AUDIENCE], &[AUDIENCE, TOKEN_TYPE]);
-        if let Ok(account) = Account::of(material) {
+        if let Ok(account) = ExternalAccount::of(material) {
             let impersonation = account.impersonation().map(|i| i.endpoint(FILE));
             let endpoints = [Some(account.endpoint(setup)), impersonation];
             errors.extend(
@@ -471,7 +476,7 @@ impl CredentialRefresher for GoogleExternalAccount {
         setup: &Setup<'_>,
         deadline: &Arc<dyn MintDeadline>,
     ) -> Result<Minted, Failure> {
-        let account = Account::of(&setup.material);
+        let account = ExternalAccount::of(&setup.material);
         let account = account.map_err(|(field, problem)| bad_material(field, &problem))?;
         // Check both endpoints before anything is sent.
         let impersonation = match account.impersonation() {
@@ -491,7 +496,7 @@ mod tests {
     use super::*;
 
     fn problem(text: &str) -> String {
-        Account::parse(text).err().unwrap()
+        ExternalAccount::parse(text).err().unwrap()
     }
 
     #[test]

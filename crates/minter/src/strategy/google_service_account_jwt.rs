@@ -16,12 +16,12 @@ use url::Url;
 use zeroize::Zeroizing;
 
 use super::{CredentialRefresher, Grant, google};
-use crate::assertion::{BACKDATE, Claims, Signer};
+use crate::assertion::{AssertionClaims, AssertionSigner, BACKDATE};
 use crate::context::Setup;
-use crate::exchange::{JWT_BEARER, Proof, Request, exchange};
-use crate::form::Form;
+use crate::exchange::{ExchangeRequest, JWT_BEARER, Proof, exchange};
+use crate::form::EncodedForm;
 use crate::material::{
-    FieldError, Format, Material, MaterialField, MaterialSchema, bad_material, line,
+    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, line,
 };
 use crate::redact::Redactor;
 use crate::response::{ACCESS_TOKEN, ID_TOKEN};
@@ -34,7 +34,7 @@ pub struct GoogleServiceAccountJwt;
 const GOOGLE_AUDIENCE: &str = "https://oauth2.googleapis.com/token";
 
 /// Validity of an assertion; the maximum at Google.
-const ASSERTION_LIFE: Duration = Duration::from_secs(3_600);
+const ASSERTION_LIFETIME: Duration = Duration::from_secs(3_600);
 
 const KEY_FILE: &str = "service_account_json";
 const EMAIL: &str = "client_email";
@@ -47,29 +47,33 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     parts: &[&[
         MaterialField::secret(
             KEY_FILE,
-            Format::Json,
+            MaterialFormat::Json,
             "the key file of the service account",
         )
         .or("client_email and private_key")
         .checked(|text| KeyFile::parse(text).map(drop)),
-        MaterialField::public(EMAIL, Format::Line, "the service account's email address")
-            .or(KEY_FILE),
+        MaterialField::public(
+            EMAIL,
+            MaterialFormat::Line,
+            "the service account's email address",
+        )
+        .or(KEY_FILE),
         MaterialField::secret(
             PRIVATE_KEY,
-            Format::Pem,
+            MaterialFormat::Pem,
             "the service account's private key (RSA)",
         )
         .or(KEY_FILE)
-        .checked(|text| Signer::rsa(text).map(drop)),
-        MaterialField::public(KEY_ID, Format::Line, "the id of the private key"),
+        .checked(|text| AssertionSigner::rsa(text).map(drop)),
+        MaterialField::public(KEY_ID, MaterialFormat::Line, "the id of the private key"),
         MaterialField::public(
             "subject",
-            Format::Line,
+            MaterialFormat::Line,
             "the user to impersonate, with domain-wide delegation",
         ),
         MaterialField::public(
             TARGET_AUDIENCE,
-            Format::Line,
+            MaterialFormat::Line,
             "requests an ID token with this audience instead of an access token with scopes",
         ),
     ]],
@@ -96,15 +100,16 @@ impl KeyFile {
         google::check_kind(&file.kind, "service_account")?;
         line(&file.client_email)
             .map_err(|problem| format!("contains a client_email that {problem}"))?;
-        Signer::rsa(&file.private_key).map_err(|p| format!("contains a private_key that {p}"))?;
+        AssertionSigner::rsa(&file.private_key)
+            .map_err(|p| format!("contains a private_key that {p}"))?;
         Ok(file)
     }
 }
 
 /// The service account and its signing key.
-struct Account<'a> {
+struct SigningAccount<'a> {
     email: Cow<'a, str>,
-    signer: Signer,
+    signer: AssertionSigner,
     /// Must not appear in an error.
     secret: Secret,
     /// Whether it belongs to another universe than googleapis.com. These accept assertions as tokens, and do not exchange
@@ -112,12 +117,12 @@ struct Account<'a> {
     is_foreign: bool,
 }
 
-impl<'a> Account<'a> {
+impl<'a> SigningAccount<'a> {
     fn of(material: &Material<'a>) -> Result<Self, Failure> {
         if let Some(text) = material.get(KEY_FILE) {
             let bad = |problem: String| bad_material(KEY_FILE, &problem);
             let file = KeyFile::parse(text).map_err(bad)?;
-            let signer = Signer::rsa(&file.private_key).map_err(bad)?;
+            let signer = AssertionSigner::rsa(&file.private_key).map_err(bad)?;
             return Ok(Self {
                 signer: signer.key_id(file.private_key_id.as_deref()),
                 secret: Secret::new(file.private_key.as_bytes()),
@@ -126,7 +131,7 @@ impl<'a> Account<'a> {
             });
         }
         let pem = material.require(PRIVATE_KEY)?;
-        let signer = Signer::rsa(pem).map_err(|p| bad_material(PRIVATE_KEY, &p))?;
+        let signer = AssertionSigner::rsa(pem).map_err(|p| bad_material(PRIVATE_KEY, &p))?;
         Ok(Self {
             email: material.require(EMAIL)?.into(),
             signer: signer.key_id(material.get(KEY_ID)),
@@ -168,22 +173,22 @@ fn impersonation(setup: &Setup<'_>) -> Option<google::Impersonation> {
 
 /// An assertion that is itself the token
 /// ([Google's documentation](https://developers.google.com/identity/protocols/oauth2/service-account#jwt-auth)).
-fn self_signed(setup: &Setup<'_>, account: &Account<'_>) -> Result<Minted, Failure> {
+fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted, Failure> {
     if setup.material.has("subject") || setup.material.has(TARGET_AUDIENCE) {
         let problem = "belongs to another universe than googleapis.com, which knows no subject and no target_audience";
         return Err(bad_material(KEY_FILE, problem));
     }
-    let claims = Claims {
+    let claims = AssertionClaims {
         iss: &account.email,
         sub: Some(&account.email),
         scope: Some(setup.config.scopes.join(" ")),
-        ..Claims::dated(SystemTime::now(), ASSERTION_LIFE)
+        ..AssertionClaims::dated(SystemTime::now(), ASSERTION_LIFETIME)
     };
     let token = account.signer.sign(&claims, PRIVATE_KEY)?;
     Ok(Minted {
         token: Secret::new(token.as_bytes()),
         extra_outputs: BTreeMap::new(),
-        lifetime: Some(ASSERTION_LIFE - BACKDATE),
+        lifetime: Some(ASSERTION_LIFETIME - BACKDATE),
         new_material: BTreeMap::new(),
         material_lifetimes: BTreeMap::new(),
         scopes: None,
@@ -243,7 +248,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         deadline: &Arc<dyn MintDeadline>,
     ) -> Result<Minted, Failure> {
         let material = &setup.material;
-        let account = Account::of(material)?;
+        let account = SigningAccount::of(material)?;
         if account.is_foreign {
             return self_signed(setup, &account);
         }
@@ -253,7 +258,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         };
         let url = google::checked(setup, endpoint(setup))?;
         let target_audience = material.get(TARGET_AUDIENCE);
-        let claims = Claims {
+        let claims = AssertionClaims {
             iss: &account.email,
             sub: material.get("subject"),
             aud: audience(&url),
@@ -263,16 +268,16 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
                 (None, None) => Some(setup.config.scopes.join(" ")),
             },
             target_audience,
-            ..Claims::dated(setup.context.skews.now(&url), ASSERTION_LIFE)
+            ..AssertionClaims::dated(setup.context.skews.now(&url), ASSERTION_LIFETIME)
         };
         let assertion = account.signer.sign(&claims, PRIVATE_KEY)?;
         // Redact only the key: most of the key file is not secret, and redacting all of it would make errors
         // unreadable.
         let mut redactor = Redactor::new([&account.secret]);
         redactor.add(assertion.as_bytes());
-        let mut form = Form::new(JWT_BEARER);
+        let mut form = EncodedForm::new(JWT_BEARER);
         form.add("assertion", assertion.as_bytes());
-        let request = Request {
+        let request = ExchangeRequest {
             url,
             form,
             redactor,
@@ -281,7 +286,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
                 None => ACCESS_TOKEN.into(),
             },
             proof: Proof::Timestamped,
-            ..Request::default()
+            ..ExchangeRequest::default()
         };
         let minted = exchange(setup, deadline, request).await?.minted();
         match impersonated {

@@ -10,9 +10,9 @@ use evermint_core::strategy::Strategy;
 
 use super::{CredentialRefresher, Grant};
 use crate::context::Setup;
-use crate::exchange::{Request, exchange};
-use crate::form::Form;
-use crate::material::{Format, MaterialField, MaterialSchema, bad_material};
+use crate::exchange::{ExchangeRequest, exchange};
+use crate::form::EncodedForm;
+use crate::material::{MaterialField, MaterialFormat, MaterialSchema, bad_material};
 use crate::redact::Redactor;
 
 /// Mints tokens for an API key of IBM Cloud.
@@ -29,7 +29,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     strategy: Strategy::IbmIamApikey,
     parts: &[&[MaterialField::secret(
         API_KEY,
-        Format::Line,
+        MaterialFormat::Line,
         "the API key of a service ID (preferred) or of a user",
     )
     .required()]],
@@ -72,13 +72,13 @@ impl CredentialRefresher for IbmIamApikey {
             .material
             .secret(API_KEY)
             .ok_or_else(|| bad_material(API_KEY, "is missing"))?;
-        let mut form = Form::new(GRANT_TYPE);
+        let mut form = EncodedForm::new(GRANT_TYPE);
         form.add("apikey", key.expose());
-        let request = Request {
+        let request = ExchangeRequest {
             url: endpoint(setup),
             form,
             redactor: Redactor::new([key]),
-            ..Request::default()
+            ..ExchangeRequest::default()
         };
         // The refresh token in the response works only for IBM's own clients.
         Ok(exchange(setup, deadline, request).await?.minted())

@@ -13,7 +13,7 @@ use evermint_core::strategy::Strategy;
 
 use crate::context::Setup;
 use crate::endpoint::EndpointRefused;
-use crate::form::Form;
+use crate::form::EncodedForm;
 use crate::material::{FieldError, MaterialSchema};
 use crate::revocation::{self, RevocationOutcome};
 
@@ -101,7 +101,7 @@ pub trait CredentialRefresher: Send + Sync {
         token: &Secret,
         hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        let request = client::prove(setup, deadline, Form::default()).await?;
+        let request = client::prove(setup, deadline, EncodedForm::default()).await?;
         revocation::request(setup, deadline, request, token, hint).await
     }
 

@@ -12,11 +12,11 @@ use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use super::{CredentialRefresher, Grant, client, entra};
-use crate::assertion::{ALGORITHMS, Claims, Signer};
+use crate::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner};
 use crate::context::Setup;
-use crate::exchange::{JWT_BEARER, Proof, Request, exchange};
+use crate::exchange::{ExchangeRequest, JWT_BEARER, Proof, exchange};
 use crate::material::{
-    FieldError, Format, Material, MaterialField, MaterialSchema, bad_material, object,
+    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, object,
 };
 
 /// Mints tokens with a JWT assertion as the grant.
@@ -34,48 +34,56 @@ const CLAIMS: &str = "assertion_claims";
 const FILE: &str = "assertion_file";
 
 /// Default validity of an assertion in seconds; the maximum at some issuers.
-const LIFE: u32 = 180;
+const DEFAULT_LIFETIME: u32 = 180;
 
 const SCHEMA: MaterialSchema = MaterialSchema {
     strategy: Strategy::OAuth2JwtBearer,
     parts: &[
         &[
-            MaterialField::secret(KEY, Format::Pem, "the private key that signs the assertion")
-                .or(FILE)
-                .checked(|pem| Signer::new(pem).map(drop)),
+            MaterialField::secret(
+                KEY,
+                MaterialFormat::Pem,
+                "the private key that signs the assertion",
+            )
+            .or(FILE)
+            .checked(|pem| AssertionSigner::new(pem).map(drop)),
             MaterialField::public(
                 ISSUER,
-                Format::Line,
+                MaterialFormat::Line,
                 "the issuer of the assertion (claim iss), as registered at the token issuer",
             )
             .or(FILE),
             MaterialField::public(
                 SUBJECT,
-                Format::Line,
+                MaterialFormat::Line,
                 "the subject of the token (claim sub); default: the issuer of the assertion",
             ),
             MaterialField::public(
                 AUDIENCE,
-                Format::Line,
+                MaterialFormat::Line,
                 "the audience of the assertion (claim aud); default: the token endpoint",
             ),
-            MaterialField::public(KEY_ID, Format::Line, "the id of the key"),
+            MaterialField::public(KEY_ID, MaterialFormat::Line, "the id of the key"),
             MaterialField::public(
                 ALGORITHM,
-                Format::OneOf(ALGORITHMS),
+                MaterialFormat::OneOf(ALGORITHMS),
                 "the signature algorithm of the assertion; default: the one that matches the key",
             ),
             MaterialField::public(
                 LIFETIME,
-                Format::Number,
+                MaterialFormat::Number,
                 "validity of the assertion in seconds, 10 to 3600; default: 180",
             )
-            .checked(|text| life(text).map(drop)),
-            MaterialField::public(CLAIMS, Format::Json, "additional claims as a JSON object")
-                .checked(|text| claims(text).map(drop)),
+            .checked(|text| lifetime(text).map(drop)),
+            MaterialField::public(
+                CLAIMS,
+                MaterialFormat::Json,
+                "additional claims as a JSON object",
+            )
+            .checked(|text| claims(text).map(drop)),
             MaterialField::public(
                 FILE,
-                Format::Path,
+                MaterialFormat::Path,
                 "a file on the replicas with an assertion, instead of a key",
             )
             .or("private_key and assertion_issuer"),
@@ -87,7 +95,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     ],
 };
 
-fn life(text: &str) -> Result<Duration, String> {
+fn lifetime(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().filter(|s| (10..=3_600).contains(s));
     let seconds: u32 = seconds.ok_or("is not between 10 and 3600 seconds")?;
     Ok(Duration::from_secs(seconds.into()))
@@ -103,9 +111,9 @@ fn claims(text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-fn signer(material: &Material<'_>) -> Result<Signer, (&'static str, String)> {
+fn signer(material: &Material<'_>) -> Result<AssertionSigner, (&'static str, String)> {
     let pem = material.get(KEY).ok_or((KEY, "is missing".to_owned()))?;
-    let signer = Signer::new(pem)
+    let signer = AssertionSigner::new(pem)
         .map_err(|problem| (KEY, problem))?
         .key_id(material.get(KEY_ID));
     match material.get(ALGORITHM) {
@@ -118,18 +126,18 @@ fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let material = &setup.material;
     let bad = |name: &'static str| move |problem: String| bad_material(name, &problem);
     let signer = signer(material).map_err(|(name, problem)| bad_material(name, &problem))?;
-    let life = material.get(LIFETIME).map(life).transpose();
-    let life = life.map_err(bad(LIFETIME))?;
+    let lifetime = material.get(LIFETIME).map(lifetime).transpose();
+    let lifetime = lifetime.map_err(bad(LIFETIME))?;
     let more = material.get(CLAIMS).map(claims).transpose();
     let iss = material.require(ISSUER)?;
-    let claims = Claims {
+    let claims = AssertionClaims {
         iss,
         sub: Some(material.get(SUBJECT).unwrap_or(iss)),
         aud: material.get(AUDIENCE).unwrap_or(url),
         more: more.map_err(bad(CLAIMS))?.unwrap_or_default(),
-        ..Claims::dated(
+        ..AssertionClaims::dated(
             setup.context.skews.now(url),
-            life.unwrap_or(Duration::from_secs(LIFE.into())),
+            lifetime.unwrap_or(Duration::from_secs(DEFAULT_LIFETIME.into())),
         )
     };
     signer.sign(&claims, KEY)
@@ -160,7 +168,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
         let mut errors = material.check_either(FILE, &[KEY, ISSUER], &own);
         if material
             .get(KEY)
-            .is_some_and(|pem| Signer::new(pem).is_ok())
+            .is_some_and(|pem| AssertionSigner::new(pem).is_ok())
             && let Err((field, problem)) = signer(material)
         {
             errors.push(FieldError::new(field, problem));
@@ -199,7 +207,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
     }
 }
 
-fn add(request: &mut Request, assertion: &[u8]) {
+fn add(request: &mut ExchangeRequest, assertion: &[u8]) {
     request.redactor.add(assertion);
     request.form.add("assertion", assertion);
 }

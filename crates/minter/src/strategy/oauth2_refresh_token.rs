@@ -12,7 +12,7 @@ use evermint_core::strategy::Strategy;
 use super::{CredentialRefresher, Grant, client, entra};
 use crate::context::Setup;
 use crate::exchange::exchange;
-use crate::material::{FieldError, Format, MaterialField, MaterialSchema, bad_material};
+use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
 
 /// Mints tokens with a refresh token.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +27,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
             client::CLIENT_ID.required(),
             MaterialField::secret(
                 REFRESH_TOKEN,
-                Format::Line,
+                MaterialFormat::Line,
                 "the current refresh token of the grant; nothing else may use it from now on",
             )
             .required(),

@@ -10,7 +10,7 @@ use evermint_core::strategy::Strategy;
 use super::{CredentialRefresher, Grant, client, entra};
 use crate::context::Setup;
 use crate::exchange::{Proof, TOKEN_EXCHANGE, exchange};
-use crate::material::{FieldError, Format, MaterialField, MaterialSchema};
+use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema};
 
 /// Mints tokens by exchanging a foreign token.
 #[derive(Clone, Copy, Debug)]
@@ -44,39 +44,39 @@ const SCHEMA: MaterialSchema = MaterialSchema {
     strategy: Strategy::OAuth2TokenExchange,
     parts: &[
         &[
-            MaterialField::secret(SUBJECT.token, Format::Line, "the token to exchange")
+            MaterialField::secret(SUBJECT.token, MaterialFormat::Line, "the token to exchange")
                 .or(SUBJECT.file),
             MaterialField::public(
                 SUBJECT.file,
-                Format::Path,
+                MaterialFormat::Path,
                 "a file on the replicas with the token to exchange",
             )
             .or(SUBJECT.token),
             MaterialField::public(
                 SUBJECT.kind,
-                Format::Line,
+                MaterialFormat::Line,
                 "the URI of its type; default: urn:ietf:params:oauth:token-type:jwt",
             )
             .checked(uri),
             MaterialField::secret(
                 ACTOR.token,
-                Format::Line,
+                MaterialFormat::Line,
                 "the token of the actor, if somebody acts for the subject",
             ),
             MaterialField::public(
                 ACTOR.file,
-                Format::Path,
+                MaterialFormat::Path,
                 "a file on the replicas with the token of the actor",
             ),
             MaterialField::public(
                 ACTOR.kind,
-                Format::Line,
+                MaterialFormat::Line,
                 "the URI of its type; default: urn:ietf:params:oauth:token-type:jwt",
             )
             .checked(uri),
             MaterialField::public(
                 REQUESTED,
-                Format::Line,
+                MaterialFormat::Line,
                 "the URI of the requested token type",
             )
             .checked(uri),

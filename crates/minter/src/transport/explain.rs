@@ -5,7 +5,7 @@ use std::fmt::Write;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 
-use super::Outgoing;
+use super::IssuerRequest;
 
 /// Fields whose values are never secret. All others are hidden.
 const SHOWN: [&str; 21] = [
@@ -36,7 +36,7 @@ const SHOWN: [&str; 21] = [
 const HIDDEN: &str = "(hidden)";
 
 /// Method, URL, headers and fields of the body, one in each line.
-pub(super) fn describe(request: &Outgoing) -> String {
+pub(super) fn describe(request: &IssuerRequest) -> String {
     // A query may contain a token.
     let url = request.url.split('?').next().unwrap_or_default();
     let mut text = format!("{} {url}", request.method);
@@ -74,17 +74,17 @@ fn fields(body: &[u8]) -> Vec<(String, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::form::Form;
+    use crate::form::EncodedForm;
     use http::HeaderValue;
     use http::header::AUTHORIZATION;
 
     #[test]
     fn a_request_is_described_without_secrets() {
-        let mut form = Form::new("refresh_token");
+        let mut form = EncodedForm::new("refresh_token");
         form.add("client_id", "me");
         form.add("refresh_token", "hunter2");
         form.add("unknown", "hunter2");
-        let request = Outgoing::form("https://idp.example/token?key=hunter2", form)
+        let request = IssuerRequest::form("https://idp.example/token?key=hunter2", form)
             .header(AUTHORIZATION, HeaderValue::from_static("Basic hunter2"));
         let text = describe(&request);
         assert!(!text.contains("hunter2"), "{text}");
@@ -98,7 +98,7 @@ mod tests {
             assert!(text.lines().any(|l| l == line), "{line}: {text}");
         }
         let json = serde_json::json!({"scope": ["a"], "assertion": "hunter2"});
-        let text = describe(&Outgoing::json("https://idp.example/", &json));
+        let text = describe(&IssuerRequest::json("https://idp.example/", &json));
         assert!(
             text.contains("scope = [\"a\"]") && !text.contains("hunter2"),
             "{text}"

@@ -23,8 +23,8 @@ impl Transport {
             .map_err(NoAnswer::Refused)?;
         let issuer = endpoint.authority.clone();
         let late = || unsent(format!("{} did not answer in time", endpoint.authority));
-        let patience = deadline.remaining() / 2;
-        let permit = within_deadline(deadline, self.limiters.of(&issuer).enter(patience))
+        let max_wait = deadline.remaining() / 2;
+        let permit = within_deadline(deadline, self.limiters.of(&issuer).enter(max_wait))
             .await
             .ok_or_else(late)?
             .map_err(|limited| unsent_by_limit(&issuer, limited))?;

@@ -31,7 +31,7 @@ pub(crate) use self::table::{Change, Table};
 pub(crate) const FORMAT: u32 = 1;
 
 /// How long to wait until another process has closed the store.
-const LOCK_PATIENCE: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often sled reclaims space; without an interval, it reclaims none.
 const RECLAIM_EVERY_MS: u64 = 500;
@@ -170,7 +170,7 @@ impl Store {
         thread::Builder::new()
             .name("evermint-sync".to_owned())
             .spawn(move || syncer.run(&waiters))
-            .map_err(StoreError::io("start the thread that syncs"))?;
+            .map_err(StoreError::io("start the sync thread"))?;
         let store = Self(Arc::new(Inner {
             db,
             path: path.to_owned(),
@@ -252,7 +252,7 @@ impl Store {
     /// Calls `waiter` on another thread once everything written so far is on the disk.
     pub(crate) fn barrier_then(&self, waiter: Waiter) {
         if let Err(mpsc::SendError(waiter)) = self.0.queue.send(waiter) {
-            waiter(Err(io::Error::other("the thread that syncs has died")));
+            waiter(Err(io::Error::other("the sync thread has exited")));
         }
     }
 
@@ -262,7 +262,7 @@ impl Store {
         // The caller may have stopped waiting.
         self.barrier_then(Box::new(move |result| drop(done.send(result))));
         wait.await
-            .unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has died")))
+            .unwrap_or_else(|_| Err(io::Error::other("the sync thread has exited")))
             .map_err(StoreError::io("sync the database file"))
     }
 
@@ -271,7 +271,7 @@ impl Store {
         let (done, wait) = mpsc::channel();
         self.barrier_then(Box::new(move |result| drop(done.send(result))));
         wait.recv()
-            .unwrap_or_else(|_| Err(io::Error::other("the thread that syncs has died")))
+            .unwrap_or_else(|_| Err(io::Error::other("the sync thread has exited")))
             .map_err(StoreError::io("sync the database file"))
     }
 
@@ -365,7 +365,7 @@ fn open_sled(path: &Path, cache: u64) -> Result<sled::Db, StoreError> {
         .path(path)
         .cache_capacity(cache)
         .flush_every_ms(Some(RECLAIM_EVERY_MS));
-    let patience = Instant::now() + LOCK_PATIENCE;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut without_snapshots = false;
     loop {
         let config = config.clone();
@@ -373,7 +373,7 @@ fn open_sled(path: &Path, cache: u64) -> Result<sled::Db, StoreError> {
         match opened {
             Ok(Ok(db)) => return Ok(db),
             Ok(Err(sled::Error::Io(e))) if e.to_string().contains("acquire lock") => {
-                if Instant::now() > patience {
+                if Instant::now() > deadline {
                     return Err(StoreError::InUse(path.to_owned()));
                 }
                 thread::sleep(Duration::from_millis(20));

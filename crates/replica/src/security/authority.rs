@@ -38,9 +38,9 @@ pub(super) struct Issued {
 }
 
 /// An authority that can sign.
-pub(super) struct Signer(Issuer<'static, KeyPair>);
+pub(super) struct CaSigner(Issuer<'static, KeyPair>);
 
-impl Signer {
+impl CaSigner {
     pub(super) fn new(certificate: &[u8], key: &Secret) -> Result<Self, rcgen::Error> {
         let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.expose()))?;
         let certificate = CertificateDer::from(certificate);
@@ -75,9 +75,9 @@ impl Signer {
 
 /// A request for a certificate: a public key, with a signature as proof of the private one. Other parts of the request are
 /// ignored.
-pub(super) struct Request(CertificateSigningRequestParams);
+pub(super) struct CertificateRequest(CertificateSigningRequestParams);
 
-impl Request {
+impl CertificateRequest {
     pub(super) fn read(der: &[u8]) -> Result<Self, rcgen::Error> {
         let der = CertificateSigningRequestDer::from(der);
         CertificateSigningRequestParams::from_der(&der).map(Self)
@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn fuzz_a_newcomer_is_certified_for_a_key_that_signed_its_request_or_refused() {
         let (certificate, key) = draw().unwrap();
-        let signer = Signer::new(&certificate, &key).unwrap();
+        let signer = CaSigner::new(&certificate, &key).unwrap();
         let kinds = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519];
         let keys = kinds.map(|kind| KeyPair::generate_for(kind).unwrap());
         let own = keys
@@ -132,7 +132,7 @@ mod tests {
             .map(|key| sha256(&key.subject_public_key_info()));
         let (cluster, replica) = (ClusterId(7), ReplicaId(3));
         let name = |replica| ServerName::try_from(names::text(cluster, replica)).unwrap();
-        let certified = |request: &Request| {
+        let certified = |request: &CertificateRequest| {
             let issued = signer
                 .issue(cluster, replica, request.key(), BEFORE)
                 .unwrap();
@@ -144,10 +144,10 @@ mod tests {
         };
         let requests = keys.each_ref().map(|key| request(key).unwrap());
         for request in &requests {
-            certified(&Request::read(request).unwrap());
+            certified(&CertificateRequest::read(request).unwrap());
         }
         Corpus::new(requests).fuzz(|bytes| {
-            if let Ok(request) = Request::read(bytes) {
+            if let Ok(request) = CertificateRequest::read(bytes) {
                 assert!(own.contains(&request.digest()));
                 certified(&request);
             }

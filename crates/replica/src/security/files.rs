@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use evermint_core::state::State;
 use evermint_tls::{
-    ClientAuth, ClientConfigs, Files, Material, ServerConfigs, client_config, follow, provider,
+    ClientAuth, ClientConfigs, Files, ParsedFiles, ServerConfigs, client_config, follow, provider,
     server_config,
 };
 use rustls::client::WebPkiServerVerifier;
@@ -13,9 +13,9 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::Names;
+use super::CertificateNames;
 use super::names::host;
-use crate::config::TlsFiles;
+use crate::config::PeerTlsFiles;
 use crate::error::Error;
 
 /// Certificates from files, watched for changes as long as they are used.
@@ -23,21 +23,23 @@ use crate::error::Error;
 pub(crate) struct Watched {
     server: ServerConfigs,
     client: ClientConfigs,
-    names: Names,
+    names: CertificateNames,
     /// Hosts whose replicas may join.
     allowed: Arc<[String]>,
 }
 
 impl Watched {
     /// Reads the files, and reads them again whenever they change.
-    pub(crate) fn start(tls: &TlsFiles, peers: &[String]) -> Result<Self, Error> {
+    pub(crate) fn start(tls: &PeerTlsFiles, peers: &[String]) -> Result<Self, Error> {
         let names = match &tls.server_name {
-            None => Names::Hosts,
-            Some(name) => Names::Shared(ServerName::try_from(name.clone()).map_err(|_| {
-                Error::Config(format!(
-                    "tls: {name:?} is not a valid name for a certificate"
-                ))
-            })?),
+            None => CertificateNames::Hosts,
+            Some(name) => {
+                CertificateNames::Shared(ServerName::try_from(name.clone()).map_err(|_| {
+                    Error::Config(format!(
+                        "tls: {name:?} is not a valid name for a certificate"
+                    ))
+                })?)
+            }
         };
         let files = Files {
             certificate: tls.certificate.clone(),
@@ -49,7 +51,7 @@ impl Watched {
         let (tell_servers, server) = watch::channel(server);
         let (tell_clients, client) = watch::channel(client);
         tokio::spawn(async move {
-            let take = |material: &Material| match configs(material) {
+            let take = |material: &ParsedFiles| match configs(material) {
                 Ok((server, client)) => {
                     tell_servers.send_replace(server);
                     tell_clients.send_replace(client);
@@ -83,7 +85,7 @@ impl Watched {
     /// # Errors
     /// `PERMISSION_DENIED`; `INVALID_ARGUMENT` if no certificate can contain the host.
     pub(crate) fn check_newcomer(&self, state: &State, address: &str) -> Result<(), Status> {
-        if matches!(self.names, Names::Shared(_)) {
+        if matches!(self.names, CertificateNames::Shared(_)) {
             return Ok(());
         }
         let newcomer = host(address).map_err(Status::invalid_argument)?;
@@ -101,13 +103,13 @@ impl Watched {
         )))
     }
 
-    pub(crate) fn names(&self) -> Names {
+    pub(crate) fn names(&self) -> CertificateNames {
         self.names.clone()
     }
 }
 
 /// Returns the server and the client configuration of mutual TLS.
-fn configs(material: &Material) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
+fn configs(material: &ParsedFiles) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
     let none = || Arc::new(RootCertStore::empty());
     let roots = material.roots.clone().unwrap_or_else(none);
     let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())

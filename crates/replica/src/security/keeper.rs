@@ -24,13 +24,13 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::Names;
-use super::authority::{Issued, Request, Signer, draw, nobodys, request};
-use super::newcomer::{Admitted, Newcomer};
-use super::stranger::ByAuthority;
+use super::CertificateNames;
+use super::authority::{CaSigner, CertificateRequest, Issued, draw, nobodys, request};
+use super::joining_client::ByAuthority;
+use super::newcomer::{Admitted, JoinIdentity};
 use crate::config::{BuiltInTls, Config};
 use crate::error::Error;
-use crate::identity::{Identity, Member};
+use crate::identity::{DiskIdentity, Member};
 use crate::local::Local;
 use crate::propose;
 use crate::view::Applied;
@@ -51,25 +51,25 @@ pub(crate) struct BuiltIn {
     ticket: Option<JoinTicket>,
     server: watch::Sender<Arc<ServerConfig>>,
     client: watch::Sender<Arc<ClientConfig>>,
-    stranger: ClientConfigs,
+    joining_client: ClientConfigs,
     me: OnceLock<Member>,
-    newcomer: Mutex<Newcomer>,
-    worn: Mutex<Option<Worn>>,
+    newcomer: Mutex<JoinIdentity>,
+    current: Mutex<Option<CurrentCertificate>>,
 }
 
 /// The certificate in use.
-struct Worn {
+struct CurrentCertificate {
     /// The digests of all trusted authorities; the first one signed it.
     authorities: Vec<[u8; 32]>,
     since: SystemTime,
     ends: SystemTime,
 }
 
-impl Worn {
+impl CurrentCertificate {
     /// Whether the certificate has to be renewed. This includes a clock that was set back before its start.
     fn is_due(&self, now: SystemTime) -> bool {
-        let life = self.ends.duration_since(self.since).unwrap_or_default();
-        now < self.since || now >= self.since + life / RENEW_AT
+        let lifetime = self.ends.duration_since(self.since).unwrap_or_default();
+        now < self.since || now >= self.since + lifetime / RENEW_AT
     }
 }
 
@@ -77,9 +77,10 @@ impl BuiltIn {
     pub(super) fn new(
         config: &Config,
         tls: &BuiltInTls,
-        identity: &Identity,
+        identity: &DiskIdentity,
     ) -> Result<Self, Error> {
-        let newcomer = Newcomer::open(&config.data_dir, &config.keyring, identity.installation)?;
+        let newcomer =
+            JoinIdentity::open(&config.data_dir, &config.keyring, identity.installation)?;
         let nobody = identity_of(
             nobodys(&newcomer.key).map_err(unusable)?,
             None,
@@ -89,17 +90,17 @@ impl BuiltIn {
         // No authority has this digest: without its own certificate, a replica accepts no members.
         let client = client_config(Arc::new(ByAuthority::new(Some([0; 32]))), None)?;
         let authority = tls.ticket.as_ref().map(|ticket| ticket.authority);
-        let stranger = client_config(Arc::new(ByAuthority::new(authority)), None)?;
+        let joining_client = client_config(Arc::new(ByAuthority::new(authority)), None)?;
         Ok(Self {
             keyring: Arc::clone(&config.keyring),
             lifetime: tls.lifetime,
             ticket: tls.ticket.clone(),
             server: watch::channel(Arc::new(server)).0,
             client: watch::channel(Arc::new(client)).0,
-            stranger: watch::channel(Arc::new(stranger)).1,
+            joining_client: watch::channel(Arc::new(joining_client)).1,
             me: OnceLock::new(),
             newcomer: Mutex::new(newcomer),
-            worn: Mutex::default(),
+            current: Mutex::default(),
         })
     }
 
@@ -111,12 +112,12 @@ impl BuiltIn {
         self.client.subscribe()
     }
 
-    pub(super) fn stranger(&self) -> ClientConfigs {
-        self.stranger.clone()
+    pub(super) fn joining_client(&self) -> ClientConfigs {
+        self.joining_client.clone()
     }
 
-    pub(super) fn names(&self) -> Option<Names> {
-        self.me.get().map(|me| Names::Ids(me.cluster))
+    pub(super) fn names(&self) -> Option<CertificateNames> {
+        self.me.get().map(|me| CertificateNames::Ids(me.cluster))
     }
 
     pub(super) fn lifetime(&self) -> Duration {
@@ -147,7 +148,7 @@ impl BuiltIn {
     pub(crate) fn answered(&self, answer: &wire::JoinResponse) -> Result<(), String> {
         let expected = self.ticket.as_ref().map(|ticket| ticket.authority);
         if Some(sha256(&answer.authority)) != expected {
-            return Err("the answer is not by the authority of the join token".to_owned());
+            return Err("the response is not signed by the CA of the join token".to_owned());
         }
         let mut newcomer = self.newcomer.lock().unwrap_or_else(PoisonError::into_inner);
         newcomer.admitted = Some(Admitted::new(
@@ -182,15 +183,15 @@ impl BuiltIn {
         };
         let authorities: Vec<&[u8]> = authority.trusted().collect();
         let now = SystemTime::now();
-        let is_good = |worn: &Worn| {
+        let is_good = |current: &CurrentCertificate| {
             let trusted = authorities.iter().map(|certificate| sha256(certificate));
-            trusted.eq(worn.authorities.iter().copied()) && !worn.is_due(now)
+            trusted.eq(current.authorities.iter().copied()) && !current.is_due(now)
         };
-        let worn = self.worn.lock().unwrap_or_else(PoisonError::into_inner);
-        if worn.as_ref().is_some_and(is_good) {
+        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if current.as_ref().is_some_and(is_good) {
             return Ok(());
         }
-        drop(worn);
+        drop(current);
         let signer = self.signer(state, authority)?;
         let key = KeyPair::generate().map_err(unusable)?;
         let issued = signer.issue(me.cluster, me.replica, &key, self.lifetime);
@@ -216,23 +217,23 @@ impl BuiltIn {
         // A new replica has no certificate yet when it asks to join.
         let server = server_config(identity.clone(), ClientAuth::Optional(roots))?;
         let client = client_config(verifier, Some(identity))?;
-        *self.worn.lock().unwrap_or_else(PoisonError::into_inner) = Some(Worn {
+        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(CurrentCertificate {
             authorities: authorities.iter().map(|a| sha256(a)).collect(),
             since: SystemTime::now(),
             ends: issued.ends,
         });
         self.server.send_replace(Arc::new(server));
         self.client.send_replace(Arc::new(client));
-        tracing::debug!("has a new certificate");
+        tracing::debug!("installed a new certificate");
         Ok(())
     }
 
-    fn signer(&self, state: &State, authority: &Authority) -> Result<Signer, Error> {
+    fn signer(&self, state: &State, authority: &Authority) -> Result<CaSigner, Error> {
         let sealed = |e: evermint_seal::Error| Error::Config(e.to_string());
         let keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
         self.keyring.load(keys).map_err(sealed)?;
         let key = self.keyring.open(&Context::Authority, &authority.key);
-        Signer::new(&authority.certificate, &key.map_err(sealed)?).map_err(unusable)
+        CaSigner::new(&authority.certificate, &key.map_err(sealed)?).map_err(unusable)
     }
 
     /// Checks the certificate request of a new replica.
@@ -243,7 +244,7 @@ impl BuiltIn {
         let token = Some(&join.token).filter(|token| token.len() == 32);
         let needed = || Status::unauthenticated(Refusal::JoinTokenNeeded.to_string());
         let token = token.ok_or_else(needed)?;
-        let request = Request::read(&join.certificate_request)
+        let request = CertificateRequest::read(&join.certificate_request)
             .map_err(|_| Status::invalid_argument("certificate_request: cannot be read"))?;
         Ok(Asked {
             token: JoinTokenId(sha256(token)),
@@ -264,10 +265,10 @@ impl BuiltIn {
         asked: &Asked,
     ) -> Result<(Vec<u8>, Vec<u8>), Status> {
         let authority = state.authority.as_ref();
-        let authority =
-            authority.ok_or_else(|| Status::unavailable("the authority is not known here yet"))?;
+        let authority = authority
+            .ok_or_else(|| Status::unavailable("this replica has not loaded the cluster CA yet"))?;
         let cannot = |e: &dyn std::fmt::Display| {
-            tracing::error!(error = %e, "cannot sign a newcomer's certificate");
+            tracing::error!(error = %e, "cannot sign the certificate of a joining replica");
             Status::unavailable("this replica cannot sign certificates; its log says why")
         };
         let signer = self.signer(state, authority).map_err(|e| cannot(&e))?;
@@ -321,7 +322,7 @@ pub(crate) struct Asked {
     pub(crate) token: JoinTokenId,
     /// SHA-256 of its public key.
     pub(crate) key: [u8; 32],
-    request: Request,
+    request: CertificateRequest,
 }
 
 /// Renews this replica's certificate when it is due or the authority changes, until the replica stops.

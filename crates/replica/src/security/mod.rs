@@ -14,11 +14,11 @@
 
 mod authority;
 mod files;
+mod joining_client;
 mod keeper;
 mod names;
 mod newcomer;
 mod proof;
-mod stranger;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,11 +29,11 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::config::{Config, Tls};
 use crate::error::Error;
-use crate::identity::Identity;
+use crate::identity::DiskIdentity;
 
 pub(crate) use keeper::{Asked, BuiltIn, advance, keep};
-pub(crate) use names::Names;
-pub(crate) use proof::{Credentials, Verifier, check_join, sign_join};
+pub(crate) use names::CertificateNames;
+pub(crate) use proof::{ProofSigner, ProofVerifier, check_join, sign_join};
 
 /// Maximum duration of a connection with certificates from files, so that connections with old certificates
 /// end.
@@ -51,7 +51,7 @@ pub(crate) enum Security {
 }
 
 impl Security {
-    pub(crate) fn new(config: &Config, identity: &Identity) -> Result<Self, Error> {
+    pub(crate) fn new(config: &Config, identity: &DiskIdentity) -> Result<Self, Error> {
         Ok(match &config.tls {
             None => Self::Plain,
             Some(Tls::Files(files)) => Self::Files(files::Watched::start(files, &config.peers)?),
@@ -80,11 +80,11 @@ impl Security {
     }
 
     /// The TLS configuration of a replica that is not a member yet; `None` for plain text.
-    pub(crate) fn stranger(&self) -> Option<ClientConfigs> {
+    pub(crate) fn joining_client(&self) -> Option<ClientConfigs> {
         match self {
             Self::Plain => None,
             Self::Files(files) => Some(files.client()),
-            Self::BuiltIn(built_in) => Some(built_in.stranger()),
+            Self::BuiltIn(built_in) => Some(built_in.joining_client()),
         }
     }
 
@@ -97,7 +97,7 @@ impl Security {
     }
 
     /// The kind of names in certificates.
-    pub(crate) fn names(&self) -> Option<Names> {
+    pub(crate) fn names(&self) -> Option<CertificateNames> {
         match self {
             Self::Plain => None,
             Self::Files(files) => Some(files.names()),

@@ -11,7 +11,7 @@ const DOMAIN: &str = "evermint.internal";
 
 /// The kind of names that replicas have in certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Names {
+pub(crate) enum CertificateNames {
     /// The host of their peer address.
     Hosts,
     /// The same name for all.
@@ -20,7 +20,7 @@ pub(crate) enum Names {
     Ids(ClusterId),
 }
 
-impl Names {
+impl CertificateNames {
     /// Returns the name of a replica at an address. With hosts as names, a replica without a known address
     /// has none.
     ///
@@ -76,13 +76,25 @@ mod tests {
         let shared = ServerName::try_from("evermint").unwrap();
         let ids = "replica-3.00000000-0000-0000-0000-000000000007.evermint.internal";
         for (names, address, expected) in [
-            (Names::Hosts, Some("a.example:7444"), Ok(Some("a.example"))),
-            (Names::Hosts, Some("127.0.0.2:1"), Ok(Some("127.0.0.2"))),
-            (Names::Hosts, Some("[::1]:1"), Ok(Some("::1"))),
-            (Names::Hosts, None, Ok(None)),
-            (Names::Hosts, Some("a b:1"), Err(())),
-            (Names::Shared(shared), None, Ok(Some("evermint"))),
-            (Names::Ids(ClusterId(7)), Some("a:1"), Ok(Some(ids))),
+            (
+                CertificateNames::Hosts,
+                Some("a.example:7444"),
+                Ok(Some("a.example")),
+            ),
+            (
+                CertificateNames::Hosts,
+                Some("127.0.0.2:1"),
+                Ok(Some("127.0.0.2")),
+            ),
+            (CertificateNames::Hosts, Some("[::1]:1"), Ok(Some("::1"))),
+            (CertificateNames::Hosts, None, Ok(None)),
+            (CertificateNames::Hosts, Some("a b:1"), Err(())),
+            (CertificateNames::Shared(shared), None, Ok(Some("evermint"))),
+            (
+                CertificateNames::Ids(ClusterId(7)),
+                Some("a:1"),
+                Ok(Some(ids)),
+            ),
         ] {
             let name = names.of(ReplicaId(3), address).map_err(|_| ());
             let name = name.map(|name| name.map(|n| n.to_str().into_owned()));

@@ -24,7 +24,7 @@ const FILE: &str = "newcomer";
 const DATA_KEY: DataKeyId = DataKeyId(0);
 
 /// A replica that has no state yet.
-pub(crate) struct Newcomer {
+pub(crate) struct JoinIdentity {
     path: PathBuf,
     keyring: Arc<Keyring>,
     installation: InstallationId,
@@ -44,13 +44,13 @@ pub(crate) struct Admitted {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredJoinKey {
     wrapped: WrappedKey,
     key: Sealed,
     admitted: Option<Admitted>,
 }
 
-impl Newcomer {
+impl JoinIdentity {
     /// Reads the file, or creates a key. The caller has to call [`write`](Self::write) before it uses the
     /// key.
     pub(crate) fn open(
@@ -62,7 +62,7 @@ impl Newcomer {
         let (key, admitted) = match std::fs::read(&path) {
             Ok(bytes) => {
                 let damaged = || Damage::new(FILE, "cannot be read");
-                let stored: Stored = decode(&bytes).map_err(|_| damaged())?;
+                let stored: StoredJoinKey = decode(&bytes).map_err(|_| damaged())?;
                 let ring = keyring.without_data_keys();
                 ring.load([(DATA_KEY, &stored.wrapped)]).map_err(sealing)?;
                 let key = ring.open(&Context::Newcomer { installation }, &stored.key);
@@ -73,7 +73,7 @@ impl Newcomer {
             Err(e) if e.kind() == io::ErrorKind::NotFound => {
                 let key = KeyPair::generate();
                 (
-                    key.map_err(|e| Error::Config(format!("no key could be drawn: {e}")))?,
+                    key.map_err(|e| Error::Config(format!("cannot generate a key: {e}")))?,
                     None,
                 )
             }
@@ -95,7 +95,7 @@ impl Newcomer {
         let wrapped = ring.first_data_key().map_err(sealing)?;
         ring.load([(DATA_KEY, &wrapped)]).map_err(sealing)?;
         let key = Secret::new(self.key.serialize_der());
-        let stored = Stored {
+        let stored = StoredJoinKey {
             key: ring
                 .seal(&Context::Newcomer { installation }, &key)
                 .map_err(sealing)?,

@@ -22,9 +22,9 @@ const PROOF: &str = "evermint-proof-bin";
 
 /// Adds the proof to every call of one member to another.
 #[derive(Clone)]
-pub(crate) struct Credentials(MetadataValue<Binary>);
+pub(crate) struct ProofSigner(MetadataValue<Binary>);
 
-impl Credentials {
+impl ProofSigner {
     pub(crate) fn new(keyring: &Keyring, me: Member, to: ReplicaId) -> Self {
         let mut proof = wire::Proof {
             cluster: me.cluster.0.to_be_bytes().to_vec().into(),
@@ -39,7 +39,7 @@ impl Credentials {
     }
 }
 
-impl Interceptor for Credentials {
+impl Interceptor for ProofSigner {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let metadata = request.metadata_mut();
         metadata.insert_bin(PROOF, self.0.clone());
@@ -50,9 +50,9 @@ impl Interceptor for Credentials {
 /// Refuses calls without a proof that the sender has the KEK. Adds valid proofs to the extensions of the
 /// request.
 #[derive(Clone)]
-pub(crate) struct Verifier(pub(crate) Arc<Keyring>);
+pub(crate) struct ProofVerifier(pub(crate) Arc<Keyring>);
 
-impl Interceptor for Verifier {
+impl Interceptor for ProofVerifier {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let value = request.metadata().get_bin(PROOF);
         let value = value.ok_or_else(|| Status::unauthenticated("the call has no proof"))?;

@@ -16,7 +16,7 @@ use evermint_core::settings::Settings;
 use evermint_ports::free_address;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
-use evermint_replica::{BootstrapConfig, Config, Node, Role, Timing};
+use evermint_replica::{BootstrapConfig, Config, Node, RaftRole, RaftTiming};
 use evermint_seal::{Kek, Keyring};
 use prost::Message as _;
 use tempfile::TempDir;
@@ -29,8 +29,8 @@ use tonic::transport::Channel;
 /// Timeout of every wait, also on a busy machine.
 pub const BOUND: Duration = Duration::from_secs(60);
 
-pub fn timing() -> Timing {
-    Timing {
+pub fn timing() -> RaftTiming {
+    RaftTiming {
         heartbeat: Duration::from_millis(100),
         election_timeout_min: Duration::from_millis(400),
         election_timeout_max: Duration::from_millis(800),
@@ -204,7 +204,7 @@ pub async fn leader(nodes: &[(Home, Node)]) -> usize {
     until("one of them leads", || async {
         for (place, (_, node)) in nodes.iter().enumerate() {
             let status = node.status().await;
-            if status.role == Role::Leader && status.staleness < Some(Duration::from_secs(1)) {
+            if status.role == RaftRole::Leader && status.staleness < Some(Duration::from_secs(1)) {
                 return Some(place);
             }
         }

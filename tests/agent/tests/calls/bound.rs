@@ -202,7 +202,7 @@ async fn a_call_without_a_placeholder_goes_on_as_it_is() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_resolved_is_not_sent() {
+async fn an_unresolved_placeholder_is_not_sent() {
     let world = start().await;
     let own = world.placeholder();
     let unknown = own.replace("s5", "s6");

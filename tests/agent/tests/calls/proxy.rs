@@ -50,7 +50,7 @@ async fn inference_local_is_reached_by_its_name() {
 }
 
 #[tokio::test]
-async fn what_nothing_is_bound_to_passes_as_it_is_or_is_refused() {
+async fn a_request_to_an_unbound_host_passes_as_it_is_or_is_refused() {
     for (unbound, status) in [(Unbound::Pass, 200), (Unbound::Refuse, 403)] {
         let (_gateway, api, running) = start(unbound).await;
         let url = format!("{}/v1/chat/completions", api.url());
@@ -111,7 +111,7 @@ async fn the_metadata_endpoint_and_other_services_on_loopback_are_not_reached_th
 }
 
 #[tokio::test]
-async fn a_tunnel_to_what_nothing_is_bound_to_is_not_opened() {
+async fn a_tunnel_to_a_request_to_an_unbound_host_is_not_opened() {
     // The other end of the tunnel is another agent with its own certificate authority. The client has to see
     // that one.
     let (_gateway, _api, other) = start(Unbound::Pass).await;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use evermint_agent::{Config, Limits};
+use evermint_agent::{Config, UpstreamLimits};
 use evermint_agent_tests::{Api, Gateway, Running, bundle, route, token, within};
 use evermint_proto::v1::report_token_response::Outcome;
 
-async fn start(limits: Limits) -> (Gateway, Api, Running) {
+async fn start(limits: UpstreamLimits) -> (Gateway, Api, Running) {
     let (gateway, api) = (Gateway::start().await, Api::start().await);
     gateway.serve(with(&api, 1, "one"));
     let running = Running::start(
@@ -37,7 +37,7 @@ fn call(running: &Running) -> reqwest::RequestBuilder {
 
 #[tokio::test]
 async fn a_rotation_during_a_stream_breaks_nothing_and_the_next_call_uses_the_new_token() {
-    let (gateway, api, running) = start(Limits::default()).await;
+    let (gateway, api, running) = start(UpstreamLimits::default()).await;
     api.accept(&["one"]);
     let answer = call(&running)
         .header("x-test", "gated")
@@ -59,7 +59,7 @@ async fn a_rotation_during_a_stream_breaks_nothing_and_the_next_call_uses_the_ne
 
 #[tokio::test]
 async fn a_call_whose_token_is_refused_waits_for_another_one() {
-    let (gateway, api, running) = start(Limits::default()).await;
+    let (gateway, api, running) = start(UpstreamLimits::default()).await;
     api.accept(&["two"]);
     let caller = tokio::spawn(call(&running).send());
     api.until_seen(1).await;
@@ -73,7 +73,7 @@ async fn a_call_whose_token_is_refused_waits_for_another_one() {
 
 #[tokio::test]
 async fn a_call_whose_token_is_refused_twice_is_given_up_and_nothing_secret_is_told() {
-    let (gateway, api, running) = start(Limits::default()).await;
+    let (gateway, api, running) = start(UpstreamLimits::default()).await;
     api.accept(&["three"]);
     let caller = tokio::spawn(call(&running).send());
     api.until_seen(1).await;
@@ -93,9 +93,9 @@ async fn a_call_whose_token_is_refused_twice_is_given_up_and_nothing_secret_is_t
 
 #[tokio::test]
 async fn a_call_does_not_wait_for_another_token_for_ever() {
-    let limits = Limits {
+    let limits = UpstreamLimits {
         rotation: Duration::from_millis(200),
-        ..Limits::default()
+        ..UpstreamLimits::default()
     };
     let (_gateway, api, running) = start(limits).await;
     let answer = within("the answer", call(&running).send()).await.unwrap();
@@ -105,7 +105,7 @@ async fn a_call_does_not_wait_for_another_token_for_ever() {
 
 #[tokio::test]
 async fn a_refused_token_is_told_to_the_gateway_once() {
-    let (gateway, api, running) = start(Limits::default()).await;
+    let (gateway, api, running) = start(UpstreamLimits::default()).await;
     api.accept(&["two"]);
     let callers: Vec<_> = (0..4)
         .map(|_| tokio::spawn(call(&running).send()))
@@ -127,9 +127,9 @@ async fn a_refused_token_is_told_to_the_gateway_once() {
 
 #[tokio::test]
 async fn no_call_waits_for_a_token_that_does_not_come() {
-    let limits = Limits {
+    let limits = UpstreamLimits {
         rotation: Duration::from_secs(3600),
-        ..Limits::default()
+        ..UpstreamLimits::default()
     };
     let (gateway, api, running) = start(limits).await;
     gateway.answer_reports(Outcome::Stuck);

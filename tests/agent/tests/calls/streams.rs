@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use evermint_agent::{Config, EchoedTokens, Limits};
+use evermint_agent::{Config, EchoedTokens, UpstreamLimits};
 use evermint_agent_tests::{Api, BOUND, Gateway, Running, bundle, route, token, within};
 use futures::StreamExt;
 use tokio::time::timeout;
 
-async fn start(limits: Limits) -> (Gateway, Api, Running) {
+async fn start(limits: UpstreamLimits) -> (Gateway, Api, Running) {
     let config = Config {
         limits,
         ..Config::default()
@@ -71,7 +71,7 @@ async fn events_pass_untouched_and_at_once() {
 
 #[tokio::test]
 async fn a_slow_reader_slows_its_upstream_down() {
-    let (_gateway, api, running) = start(Limits::default()).await;
+    let (_gateway, api, running) = start(UpstreamLimits::default()).await;
     let answer = call(&running, "endless").send().await.unwrap();
     // Read a little to start the stream, then stop reading.
     let mut stream = answer.bytes_stream();
@@ -94,7 +94,7 @@ async fn a_slow_reader_slows_its_upstream_down() {
 
 #[tokio::test]
 async fn a_caller_that_leaves_ends_the_upstreams_work() {
-    let (_gateway, api, running) = start(Limits::default()).await;
+    let (_gateway, api, running) = start(UpstreamLimits::default()).await;
     for special in ["hang", "stall"] {
         let request = call(&running, special).send();
         let caller = tokio::spawn(async move {
@@ -109,9 +109,9 @@ async fn a_caller_that_leaves_ends_the_upstreams_work() {
 
 #[tokio::test]
 async fn an_upstream_that_falls_silent_is_cut_off() {
-    let limits = Limits {
+    let limits = UpstreamLimits {
         idle: Duration::from_millis(300),
-        ..Limits::default()
+        ..UpstreamLimits::default()
     };
     let (_gateway, api, running) = start(limits).await;
     let answer = call(&running, "stall").send().await.unwrap();
@@ -125,9 +125,9 @@ async fn an_upstream_that_falls_silent_is_cut_off() {
 
 #[tokio::test]
 async fn a_call_ends_when_its_time_is_over() {
-    let limits = Limits {
+    let limits = UpstreamLimits {
         call: Duration::from_millis(300),
-        ..Limits::default()
+        ..UpstreamLimits::default()
     };
     let (_gateway, api, running) = start(limits).await;
     let late = call(&running, "hang").send().await.unwrap();
@@ -140,7 +140,7 @@ async fn a_call_ends_when_its_time_is_over() {
 
 #[tokio::test]
 async fn calls_under_way_end_when_the_agent_is_stopped_and_no_others_begin() {
-    let (_gateway, api, running) = start(Limits::default()).await;
+    let (_gateway, api, running) = start(UpstreamLimits::default()).await;
     let answer = call(&running, "gated").send().await.unwrap();
     let url = running.url("/v1/models");
     let stopping = tokio::spawn(running.agent.shutdown(BOUND));

@@ -64,7 +64,7 @@ fn was_up(seen: &Seen<'_>, place: Place, from: Nanos, to: Nanos) -> bool {
 mod tests {
     use super::super::tale::Tale;
     use super::*;
-    use crate::history::Way;
+    use crate::history::ReadMode;
 
     fn started() -> Tale {
         (0..3).fold(Tale::begin(), |tale, replica| {
@@ -78,7 +78,7 @@ mod tests {
             Event::ReadFailed {
                 sandbox: "s".to_owned(),
                 reader: "a".to_owned(),
-                way: Way::Polling,
+                way: ReadMode::Polling,
                 asked: ms(asked),
                 said: vec![(0, "no".to_owned())],
             },

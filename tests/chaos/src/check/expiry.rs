@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_attached_again_is_not_gone() {
+    fn a_provider_that_may_have_been_attached_again_is_not_gone() {
         let attach = Call::Attach {
             sandbox: "s".to_owned(),
             provider: "p".to_owned(),
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_deleted_is_gone_for_everybody() {
+    fn a_deleted_object_is_gone_for_everybody() {
         let delete = Call::DeleteProvider {
             provider: "p".to_owned(),
         };

@@ -60,7 +60,7 @@ fn has_leader(seen: &Seen<'_>, at: Nanos) -> bool {
 mod tests {
     use super::super::tale::Tale;
     use super::*;
-    use crate::history::{Call, Way};
+    use crate::history::{Call, ReadMode};
 
     fn leads(tale: Tale, at: u64, replica: Option<usize>) -> Tale {
         tale.note(at, Event::Leads { replica, term: 3 })
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_come_back_is_found() {
+    fn a_failure_to_recover_is_found() {
         mint(write(healed(), 300), 400).is_bad(check, "no leader");
         let led = leads(healed(), 200, Some(1));
         mint(led.clone(), 400).is_bad(check, "no write");
@@ -106,7 +106,7 @@ mod tests {
                 Event::ReadFailed {
                     sandbox: "s".to_owned(),
                     reader: "a".to_owned(),
-                    way: Way::Polling,
+                    way: ReadMode::Polling,
                     asked: ms(at - 10),
                     said: vec![],
                 },

@@ -70,7 +70,9 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
         };
         if spent.contains(token) && !request.was_turned_away() {
             match refused.get_mut(token) {
-                Some((since, tries)) if wishes(seen, client, *since, request.arrived) > *tries => {
+                Some((since, tries))
+                    if rotations(seen, client, *since, request.arrived) > *tries =>
+                {
                     *tries += 1;
                 }
                 _ => again.push((request, shown.get(token).copied().unwrap_or(n))),
@@ -123,9 +125,9 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
 }
 
 /// How often an operator requested a mint of the client's credential between these times, or shortly before.
-fn wishes(seen: &Seen<'_>, client: &str, from: Nanos, to: Nanos) -> usize {
+fn rotations(seen: &Seen<'_>, client: &str, from: Nanos, to: Nanos) -> usize {
     let from = from.saturating_sub(ms(2 * seen.run.ticket_ttl_ms));
-    let wished = seen.calls.iter().filter(|made| match made.what {
+    let requested = seen.calls.iter().filter(|made| match made.what {
         Call::Rotate { provider, key } => {
             seen.credential_of(client) == Some((provider.as_str(), key.as_str()))
                 && made.may_count()
@@ -133,7 +135,7 @@ fn wishes(seen: &Seen<'_>, client: &str, from: Nanos, to: Nanos) -> usize {
         }
         _ => false,
     });
-    wished.count()
+    requested.count()
 }
 
 #[cfg(test)]
@@ -151,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_and_strangers_do_not_overlap() {
+    fn consecutive_and_unrelated_requests_do_not_overlap() {
         good().is_good(check);
     }
 
@@ -236,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_grant_is_tried_once_more_for_each_wish() {
+    fn a_dead_grant_is_tried_once_more_for_each_request() {
         let dead = |tale: Tale, at| {
             tale.request((at, at + 1), "c", |r| {
                 r.presented = Some("r1".to_owned());
@@ -244,12 +246,12 @@ mod tests {
                 r.error = Some("invalid_grant".to_owned());
             })
         };
-        let wish = Call::Rotate {
+        let rotate = Call::Rotate {
             provider: "p".to_owned(),
             key: "K".to_owned(),
         };
         let tale = good().audited("p", "t", (20, 30), "in_doubt", 0);
-        let tale = dead(tale, 40).ok((50, 51), wish);
+        let tale = dead(tale, 40).ok((50, 51), rotate);
         dead(tale.clone(), 60).is_good(check);
         dead(dead(tale, 60), 70).is_bad(check, "no mint in doubt explains it");
         let unasked = good().audited("p", "t", (20, 30), "in_doubt", 0);

@@ -50,14 +50,14 @@ mod tests {
     }
 
     #[test]
-    fn a_death_that_was_caused_is_fine_and_another_one_is_found() {
+    fn a_crash_that_was_caused_is_fine_and_another_one_is_found() {
         Tale::begin().note(5, ends(true)).is_good(check);
         let tale = Tale::begin().note(5, ends(false));
         tale.is_bad(check, "replica 1 ended by itself: signal 6");
     }
 
     #[test]
-    fn a_panic_of_sled_is_forgiven_only_where_disks_fail() {
+    fn a_panic_of_sled_is_tolerated_only_where_disks_fail() {
         let panic = |tale: Tale, of: &str| {
             let leak = Event::Leak {
                 file: "replica-0.log".to_owned(),
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_leaked_is_found() {
+    fn every_leak_is_found() {
         let leak = Event::Leak {
             file: "replica-0.log".to_owned(),
             what: "a panic".to_owned(),

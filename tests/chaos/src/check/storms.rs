@@ -45,7 +45,7 @@ fn asked_for(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
     let Some(credential) = seen.credential_of(client) else {
         return 0;
     };
-    let wishes = seen.calls.iter().filter(|made| {
+    let rotations = seen.calls.iter().filter(|made| {
         let of = match made.what {
             Call::Rotate { provider, key } => (provider.as_str(), key.as_str()),
             Call::ConfigureRefresh { provider, key, .. } => (provider.as_str(), key.as_str()),
@@ -55,7 +55,7 @@ fn asked_for(seen: &Seen<'_>, client: &str, begin: Nanos, end: Nanos) -> usize {
         let stands = begin.saturating_sub(ms(2 * seen.run.ticket_ttl_ms));
         of == credential && made.may_count() && (stands..=end).contains(&made.invoked)
     });
-    wishes.count()
+    rotations.count()
 }
 
 fn faults(seen: &Seen<'_>, begin: Nanos, end: Nanos) -> usize {
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_and_asked_for_is_no_storm() {
+    fn due_and_requested_mints_are_not_a_storm() {
         let tale = Tale::begin().configured("p", "c").ok((3, 4), rotate());
         mints(tale, 5).is_good(check);
     }

@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_created_is_there_and_what_was_deleted_is_not() {
+    fn created_objects_exist_and_deleted_ones_do_not() {
         is_bad(&ends(set_up(), None, false, true), "provider p is Some(0)");
         let delete = Call::DeleteProvider {
             provider: "p".to_owned(),
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_detached_is_not_attached() {
+    fn a_detached_provider_is_not_attached() {
         let detach = Call::Detach {
             sandbox: "s".to_owned(),
             provider: "p".to_owned(),

@@ -5,7 +5,7 @@ use evermint_issuer::{End, Record};
 use super::seen::{Seen, ms};
 use super::{Check, Violation};
 use crate::history::{
-    Answer, AuditedMint, Call, Event, Issuer, Line, Phase, Place, Run, Served, Way,
+    Answer, AuditedMint, Call, Event, Issuer, Line, Phase, Place, ReadMode, Run, Served,
 };
 
 /// Wall clock time at which every test history begins, in milliseconds.
@@ -246,7 +246,7 @@ impl Tale {
             Event::Read {
                 sandbox: "s".to_owned(),
                 reader: reader.to_owned(),
-                way: Way::Polling,
+                way: ReadMode::Polling,
                 asked: ms(asked),
                 replica: Some(replica),
                 generation,

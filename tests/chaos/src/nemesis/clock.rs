@@ -11,9 +11,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
 use crate::failpoint::available;
 use crate::history::Place;
+use crate::rng::SeededRng;
 use crate::world::World;
 
 /// Directory in which Debian installs the library, in a directory for the architecture.
@@ -113,19 +113,19 @@ impl Nemesis for Jump {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let Some(place) = whom(world, dice) else {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let Some(place) = victim(world, rng) else {
             return Ok(Struck::No);
         };
-        let most = dice
+        let most = rng
             .pick(&[10_000, 60_000, 600_000, 7_200_000])
             .unwrap_or(10_000);
-        let by = dice.number(most / 2..most).cast_signed();
+        let by = rng.number(most / 2..most).cast_signed();
         let by = if self.back { -by } else { by };
         let fault = world.fault(self.family(), self.name(), &[place], format!("{by} ms"));
         set(world, place, by).map_err(|e| Missed(e.to_string()))?;
         let seen = is_ahead(world, place, by).await;
-        sleep(dice.time(&WRONG)).await;
+        sleep(rng.time(&WRONG)).await;
         set(world, place, 0).map_err(|e| Missed(e.to_string()))?;
         fault.bites(seen?);
         is_ahead(world, place, 0).await?;
@@ -151,8 +151,8 @@ impl Nemesis for Drift {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let Some(place) = whom(world, dice) else {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let Some(place) = victim(world, rng) else {
             return Ok(Struck::No);
         };
         // Half or double speed.
@@ -160,7 +160,7 @@ impl Nemesis for Drift {
         let detail = format!("{percent:+} %");
         let fault = world.fault(self.family(), self.name(), &[place], detail);
         let began = Instant::now();
-        let length = dice.time(&WRONG) + Duration::from_secs(10);
+        let length = rng.time(&WRONG) + Duration::from_secs(10);
         let mut by = 0;
         while began.elapsed() < length {
             sleep(LOOKS).await;
@@ -177,13 +177,13 @@ impl Nemesis for Drift {
 }
 
 /// Chooses the replica; mostly the leader.
-fn whom(world: &World, dice: &mut Dice) -> Option<Place> {
+fn victim(world: &World, rng: &mut SeededRng) -> Option<Place> {
     if !Path::new(&file(world, 0)).exists() {
         return None;
     }
     let members: Vec<Place> = world.members().collect();
-    let any = dice.pick(&members);
-    if dice.percent(60) {
+    let any = rng.pick(&members);
+    if rng.percent(60) {
         world.leading_member()
     } else {
         any

@@ -8,11 +8,11 @@ use evermint_issuer::{Fault as Script, Handle, History, Mode, Record};
 use tokio::time::{sleep, timeout};
 
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
-use crate::door::Way;
 use crate::history::{Issuer, Place};
+use crate::issuer_proxy::ProxyMode;
 use crate::load;
 use crate::operator::Operator;
+use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::start::client;
 use crate::world::{Credential, World};
@@ -30,24 +30,24 @@ const NEWEST: usize = 100;
 /// Every nemesis of this family.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
     vec![
-        Box::new(Doors {
-            way: Way::Shut,
+        Box::new(IssuerProxies {
+            way: ProxyMode::Shut,
             one: false,
         }),
-        Box::new(Doors {
-            way: Way::Shut,
+        Box::new(IssuerProxies {
+            way: ProxyMode::Shut,
             one: true,
         }),
-        Box::new(Doors {
-            way: Way::Silent,
+        Box::new(IssuerProxies {
+            way: ProxyMode::Silent,
             one: false,
         }),
-        Box::new(Doors {
-            way: Way::Silent,
+        Box::new(IssuerProxies {
+            way: ProxyMode::Silent,
             one: true,
         }),
-        Box::new(Doors {
-            way: Way::Slow(Duration::from_millis(1_500)),
+        Box::new(IssuerProxies {
+            way: ProxyMode::Slow(Duration::from_millis(1_500)),
             one: false,
         }),
         Box::new(Storm { status: 429 }),
@@ -60,42 +60,49 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 }
 
 /// Blocks or delays the connections to the issuers, for all replicas or for one.
-struct Doors {
-    way: Way,
+struct IssuerProxies {
+    way: ProxyMode,
     one: bool,
 }
 
 #[async_trait::async_trait]
-impl Nemesis for Doors {
+impl Nemesis for IssuerProxies {
     fn family(&self) -> &'static str {
         "issuer"
     }
 
     fn name(&self) -> &'static str {
         match (self.way, self.one) {
-            (Way::Shut, false) => "hang up on everyone",
-            (Way::Shut, true) => "hang up on one replica",
-            (Way::Silent, false) => "fall silent",
-            (Way::Silent, true) => "fall silent to one replica",
-            (Way::Slow(_) | Way::Open | Way::Closed, _) => "answer slowly",
+            (ProxyMode::Shut, false) => "hang up on everyone",
+            (ProxyMode::Shut, true) => "hang up on one replica",
+            (ProxyMode::Silent, false) => "fall silent",
+            (ProxyMode::Silent, true) => "fall silent to one replica",
+            (ProxyMode::Slow(_) | ProxyMode::Open | ProxyMode::Closed, _) => "answer slowly",
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let mut places: Vec<Place> = (0..world.places.len()).collect();
         if self.one {
-            places = dice.pick(&world.up()).into_iter().collect();
+            places = rng.pick(&world.up()).into_iter().collect();
         }
-        let doors: Vec<_> = places
+        let issuer_proxies: Vec<_> = places
             .iter()
-            .flat_map(|p| [Issuer::Strict, Issuer::Real].map(|i| world.doors(i).at(*p)))
+            .flat_map(|p| [Issuer::Strict, Issuer::Real].map(|i| world.issuer_proxies(i).at(*p)))
             .collect();
-        let count = || doors.iter().map(|door| door.turned_away()).sum::<u64>();
+        let count = || {
+            issuer_proxies
+                .iter()
+                .map(|issuer_proxy| issuer_proxy.turned_away())
+                .sum::<u64>()
+        };
         let before = count();
         let hit = if self.one { places.clone() } else { Vec::new() };
-        let length = dice.time(&BAD);
+        let length = rng.time(&BAD);
         let fault = world.fault(self.family(), self.name(), &hit, format!("{length:?}"));
-        doors.iter().for_each(|door| door.set(self.way));
+        issuer_proxies
+            .iter()
+            .for_each(|issuer_proxy| issuer_proxy.set(self.way));
         sleep(length).await;
         // A replica may own no credential that becomes due in this time, so request a mint.
         let mut met = count() > before;
@@ -110,7 +117,9 @@ impl Nemesis for Doors {
             });
             met = wait.await.is_ok();
         }
-        doors.iter().for_each(|door| door.set(Way::Open));
+        issuer_proxies
+            .iter()
+            .for_each(|issuer_proxy| issuer_proxy.set(ProxyMode::Open));
         match (met, self.one) {
             (true, _) => fault.bites(format!("{} connections were affected", count() - before)),
             // A replica that owns no credential, or is down, needs no issuer.
@@ -142,7 +151,7 @@ impl Nemesis for Storm {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let mode = match self.status {
             429 => Mode::too_many_requests(1),
             status => Mode::status(status),
@@ -156,7 +165,7 @@ impl Nemesis for Storm {
         }
         let refused = |r: &Record| r.seq > began && r.status == Some(self.status);
         let met = timeout(BITES, issuer.until(|h| newest(h, refused))).await;
-        sleep(dice.time(&BAD)).await;
+        sleep(rng.time(&BAD)).await;
         // Faults for single clients stay.
         issuer.clear_faults_of(None);
         match met {
@@ -210,12 +219,12 @@ impl Nemesis for LoseAnswer {
         3
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let mode = match self.torn {
             true => Mode::Torn,
             false => Mode::DropAfter,
         };
-        one_answer(self, world, dice, mode, BITES).await
+        one_answer(self, world, rng, mode, BITES).await
     }
 }
 
@@ -236,13 +245,13 @@ impl Nemesis for HoldAnswer {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let budget = times::TICKET_TTL - times::TICKET_MARGIN;
-        let ms = dice.time(&(budget * 6 / 10..budget * 12 / 10)).as_millis();
+        let ms = rng.time(&(budget * 6 / 10..budget * 12 / 10)).as_millis();
         let mode = Mode::DelayAfter {
             ms: u64::try_from(ms).unwrap_or(0),
         };
-        one_answer(self, world, dice, mode, BITES + times::TICKET_TTL).await
+        one_answer(self, world, rng, mode, BITES + times::TICKET_TTL).await
     }
 }
 
@@ -263,10 +272,10 @@ impl Nemesis for ChangeSecret {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let of_strict = |c: &&Credential| c.issuer == Issuer::Strict;
         let strict: Vec<_> = world.credentials.iter().filter(of_strict).collect();
-        let Some(credential) = dice.pick(&strict) else {
+        let Some(credential) = rng.pick(&strict) else {
             return Ok(Struck::No);
         };
         let (issuer, name) = (world.strict.handle(), &credential.client);
@@ -307,7 +316,7 @@ impl Nemesis for ChangeSecret {
 async fn one_answer(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
-    dice: &mut Dice,
+    rng: &mut SeededRng,
     mode: Mode,
     bound: Duration,
 ) -> Result<Struck, Missed> {
@@ -316,7 +325,7 @@ async fn one_answer(
         .iter()
         .filter(|c| c.issuer == Issuer::Strict);
     let strict: Vec<_> = strict.collect();
-    let Some(credential) = dice.pick(&strict) else {
+    let Some(credential) = rng.pick(&strict) else {
         return Ok(Struck::No);
     };
     let (issuer, client) = (world.strict.handle(), &credential.client);

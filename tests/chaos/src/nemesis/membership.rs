@@ -9,8 +9,8 @@ use evermint_proto::v1::cluster_client::ClusterClient;
 use tokio::time::sleep;
 
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
 use crate::history::Place;
+use crate::rng::SeededRng;
 use crate::world::World;
 
 /// How long a replica may take to become a voter, or to be removed.
@@ -40,7 +40,7 @@ impl Nemesis for GrowAndShrink {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let spares: Vec<Place> = world.spares().collect();
         let fault = world.fault(self.family(), self.name(), &spares, "");
         for place in &spares {
@@ -52,9 +52,9 @@ impl Nemesis for GrowAndShrink {
             ids.push(joined(world, *place).await?);
         }
         fault.bites(format!("{ids:?} are voters now"));
-        sleep(dice.time(&STAYS)).await;
+        sleep(rng.time(&STAYS)).await;
         let mut leaving: Vec<(Place, u64)> = spares.into_iter().zip(ids).collect();
-        dice.shuffle(&mut leaving);
+        rng.shuffle(&mut leaving);
         for (place, id) in leaving {
             removed(world, id).await?;
             world.places[place].kill();

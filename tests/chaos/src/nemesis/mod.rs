@@ -15,8 +15,8 @@ pub mod storage;
 
 use std::sync::Arc;
 
-use crate::dice::Dice;
 use crate::net::Network;
+use crate::rng::SeededRng;
 use crate::world::World;
 
 /// Why a fault had no effect.
@@ -58,7 +58,7 @@ pub trait Nemesis: Send + Sync {
     ///
     /// # Errors
     /// If the fault was injected and did not take effect.
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed>;
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed>;
 }
 
 /// Nemeses that run one after the other; tracks run at the same time.

@@ -7,10 +7,10 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
 use crate::history::Place;
 use crate::net::netem::Netem;
 use crate::net::{Harm, Network, Rule};
+use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::World;
 
@@ -78,9 +78,9 @@ struct Cut {
 
 impl Cut {
     /// Returns the directed pairs of places to block; `None` if that is impossible now.
-    fn ways(&self, world: &World, dice: &mut Dice) -> Option<Vec<(Place, Place)>> {
+    fn ways(&self, world: &World, rng: &mut SeededRng) -> Option<Vec<(Place, Place)>> {
         let mut members: Vec<Place> = world.members().collect();
-        dice.shuffle(&mut members);
+        rng.shuffle(&mut members);
         // Followers do not communicate with each other, so the leader has to be on one side of every
         // partition.
         let leader = world.leader()?;
@@ -103,7 +103,7 @@ impl Cut {
             }
             Shape::OneWay | Shape::Long => {
                 let mut ends = [members[0], members[1]];
-                dice.shuffle(&mut ends);
+                rng.shuffle(&mut ends);
                 leads.then(|| vec![(ends[0], ends[1])])
             }
             Shape::Bridge => {
@@ -148,8 +148,8 @@ impl Nemesis for Cut {
         if self.shape == Shape::Long { 4 } else { 10 }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let Some(ways) = self.ways(world, dice) else {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let Some(ways) = self.ways(world, rng) else {
             return Ok(Struck::No);
         };
         let harm = match self.shape {
@@ -158,7 +158,7 @@ impl Nemesis for Cut {
         };
         let length = match self.shape {
             Shape::Long => times::MAX_STALENESS * 2,
-            _ => dice.time(&CUT),
+            _ => rng.time(&CUT),
         };
         harm_ways(self, world, &ways, harm, length).await
     }
@@ -177,14 +177,14 @@ impl Nemesis for Loss {
         "lose packets"
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let percent = u32::try_from(dice.number(5..35)).unwrap_or(5);
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let percent = u32::try_from(rng.number(5..35)).unwrap_or(5);
         let members: Vec<Place> = world.members().collect();
         let mut ways = both(&members, &members);
         ways.retain(|(from, to)| from != to);
         ways.sort_unstable();
         ways.dedup();
-        let length = dice.time(&BAD);
+        let length = rng.time(&BAD);
         harm_ways(self, world, &ways, Harm::Lose(percent), length).await
     }
 }
@@ -260,17 +260,17 @@ impl Nemesis for Cable {
         "pull a cable"
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let Network::Namespaces(net) = &world.net else {
             return Ok(Struck::No);
         };
         // For clients, this replica is as unavailable as a killed one.
         let members: Vec<Place> = world.members().collect();
-        let Some(claim) = dice.pick(&members).and_then(|place| world.claim(&[place])) else {
+        let Some(claim) = rng.pick(&members).and_then(|place| world.claim(&[place])) else {
             return Ok(Struck::No);
         };
         let place = claim.places[0];
-        let length = dice.time(&CUT);
+        let length = rng.time(&CUT);
         let fault = world.fault(
             self.family(),
             self.name(),
@@ -314,18 +314,18 @@ impl Nemesis for Narrow {
         6
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let Network::Namespaces(net) = &world.net else {
             return Ok(Struck::No);
         };
         let members: Vec<Place> = world.members().collect();
-        let Some(place) = world.leading_member().or_else(|| dice.pick(&members)) else {
+        let Some(place) = world.leading_member().or_else(|| rng.pick(&members)) else {
             return Ok(Struck::No);
         };
         let detail = format!("{NARROW_KBIT} kbit/s");
         let fault = world.fault(self.family(), self.name(), &[place], detail);
         net.rate(place, Some(NARROW_KBIT)).await?;
-        sleep(dice.time(&BAD)).await;
+        sleep(rng.time(&BAD)).await;
         let limited = net.limited(place).await;
         net.rate(place, None).await?;
         match limited? {
@@ -355,22 +355,22 @@ impl Nemesis for Delay {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let members: Vec<Place> = world.members().collect();
-        let Some(place) = dice.pick(&members) else {
+        let Some(place) = rng.pick(&members) else {
             return Ok(Struck::No);
         };
         // Up to the limit that elections tolerate, and beyond.
-        let delay = dice.time(&(Duration::from_millis(20)..Duration::from_millis(400)));
+        let delay = rng.time(&(Duration::from_millis(20)..Duration::from_millis(400)));
         let netem = Netem {
             delay,
             jitter: delay / 2,
             loss_percent: 1,
             reorder: self.reorder,
-            seed: dice.number(0..u64::MAX),
+            seed: rng.number(0..u64::MAX),
         };
         let fault = world.fault(self.family(), self.name(), &[place], format!("{netem:?}"));
-        let length = dice.time(&BAD);
+        let length = rng.time(&BAD);
         let passed = netem.run(world, place, length).await;
         match passed {
             Ok(0) => {

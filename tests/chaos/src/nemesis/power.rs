@@ -16,10 +16,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::process::{acknowledged_write, back, failed_reads};
 use super::{Missed, Nemesis, Struck, storage};
-use crate::dice::Dice;
 use crate::disk::{Cutter, Disk};
 use crate::history::{Call, Event, Failover, Place};
 use crate::operator::Operator;
+use crate::rng::SeededRng;
 use crate::world::{Claim, World};
 
 /// How long lines are written before the cut.
@@ -137,22 +137,22 @@ impl Nemesis for Cut {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         // One cut at a time: its ledger has to be read on every replica.
         let Some(claim) = world.claim_all(ALL).await else {
             return Ok(Struck::No);
         };
-        let dark = self.places(&claim, dice);
-        let ledger = Ledger::open(world, dice).await?;
+        let dark = self.places(&claim, rng);
+        let ledger = Ledger::open(world, rng).await?;
         ledger.write(world);
         for _ in 0..MINTS {
             let credentials: Vec<_> = world.credentials.iter().collect();
-            if let Some(credential) = dice.pick(&credentials) {
+            if let Some(credential) = rng.pick(&credentials) {
                 world.rotate(credential).await;
             }
         }
         // The cut has to happen at a random time, so there is no event to wait for.
-        sleep(dice.time(&BEFORE)).await;
+        sleep(rng.time(&BEFORE)).await;
         let failed_before = failed_reads(world);
         let fault = world.fault(self.family(), self.name(), &dark, "");
         let at = Instant::now();
@@ -196,9 +196,9 @@ impl Nemesis for Cut {
 }
 
 impl Cut {
-    fn places(&self, claim: &Claim, dice: &mut Dice) -> Vec<Place> {
+    fn places(&self, claim: &Claim, rng: &mut SeededRng) -> Vec<Place> {
         let mut places = claim.places.clone();
-        dice.shuffle(&mut places);
+        rng.shuffle(&mut places);
         let count = match self.how {
             How::One => 1,
             How::Majority => places.len() / 2 + 1,
@@ -219,11 +219,11 @@ struct Ledger {
 }
 
 impl Ledger {
-    async fn open(world: &Arc<World>, dice: &mut Dice) -> Result<Self, Missed> {
+    async fn open(world: &Arc<World>, rng: &mut SeededRng) -> Result<Self, Missed> {
         let provider = format!(
             "ledger-{}-{}",
             world.recorder.number(),
-            dice.number(0..1_000)
+            rng.number(0..1_000)
         );
         let mut keeper = Operator::new(world, format!("keeper of {provider}"));
         let create = Call::CreateProvider {

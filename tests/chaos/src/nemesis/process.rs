@@ -7,8 +7,8 @@ use evermint_issuer::{Fault as Script, Mode, Release};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
 use crate::history::{Event, Failover, Issuer, Place};
+use crate::rng::SeededRng;
 use crate::settings::times;
 use crate::world::{Credential, World};
 
@@ -29,8 +29,12 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
     vec![
         Box::new(KillLeaderInFlight),
         Box::new(KillOwnerInFlight),
-        Box::new(Kill { whom: Whom::Leader }),
-        Box::new(Kill { whom: Whom::Any }),
+        Box::new(Kill {
+            victim: Victim::Leader,
+        }),
+        Box::new(Kill {
+            victim: Victim::Any,
+        }),
         Box::new(KillAll),
         Box::new(Pause { ticket_halves: 1 }),
         Box::new(Pause { ticket_halves: 4 }),
@@ -43,18 +47,18 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 
 /// The affected replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Whom {
+enum Victim {
     Leader,
     Any,
 }
 
-impl Whom {
-    fn places(self, world: &World, dice: &mut Dice) -> Vec<Place> {
+impl Victim {
+    fn places(self, world: &World, rng: &mut SeededRng) -> Vec<Place> {
         match self {
             Self::Leader => world.leader().into_iter().collect(),
             Self::Any => {
                 let mut places: Vec<_> = world.members().collect();
-                dice.shuffle(&mut places);
+                rng.shuffle(&mut places);
                 places
             }
         }
@@ -63,7 +67,7 @@ impl Whom {
 
 /// Kills a replica, and starts it again after a while.
 struct Kill {
-    whom: Whom,
+    victim: Victim,
 }
 
 #[async_trait::async_trait]
@@ -73,21 +77,21 @@ impl Nemesis for Kill {
     }
 
     fn name(&self) -> &'static str {
-        match self.whom {
-            Whom::Leader => "kill the leader",
-            Whom::Any => "kill a replica",
+        match self.victim {
+            Victim::Leader => "kill the leader",
+            Victim::Any => "kill a replica",
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let Some(claim) = world.claim_one(&self.whom.places(world, dice)) else {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let Some(claim) = world.claim_one(&self.victim.places(world, rng)) else {
             return Ok(Struck::No);
         };
         let place = claim.places[0];
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         kill(world, place)?;
         fault.bites("the process is gone");
-        sleep(dice.time(&AWAY)).await;
+        sleep(rng.time(&AWAY)).await;
         world.places[place].start(&world.net);
         back(world, place).await?;
         Ok(Struck::Yes)
@@ -111,7 +115,7 @@ impl Nemesis for KillAll {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let Some(claim) = world.claim_all(Duration::from_secs(20)).await else {
             return Ok(Struck::No);
         };
@@ -124,9 +128,9 @@ impl Nemesis for KillAll {
         }
         fault.bites("every process is gone");
         let mut order = claim.places.clone();
-        dice.shuffle(&mut order);
+        rng.shuffle(&mut order);
         for place in order {
-            sleep(dice.time(&(Duration::ZERO..Duration::from_secs(1)))).await;
+            sleep(rng.time(&(Duration::ZERO..Duration::from_secs(1)))).await;
             world.places[place].start(&world.net);
         }
         for place in &claim.places {
@@ -159,13 +163,13 @@ impl Nemesis for Pause {
         if self.ticket_halves > 10 { 3 } else { 8 }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let whom = if dice.percent(60) {
-            Whom::Leader
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let victim = if rng.percent(60) {
+            Victim::Leader
         } else {
-            Whom::Any
+            Victim::Any
         };
-        let Some(claim) = world.claim_one(&whom.places(world, dice)) else {
+        let Some(claim) = world.claim_one(&victim.places(world, rng)) else {
             return Ok(Struck::No);
         };
         let place = claim.places[0];
@@ -200,8 +204,8 @@ impl Nemesis for Restart {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let Some(claim) = world.claim_one(&Whom::Any.places(world, dice)) else {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let Some(claim) = world.claim_one(&Victim::Any.places(world, rng)) else {
             return Ok(Struck::No);
         };
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
@@ -228,7 +232,7 @@ impl Nemesis for RollingRestart {
         2
     }
 
-    async fn strike(&self, world: &Arc<World>, _dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, _rng: &mut SeededRng) -> Result<Struck, Missed> {
         let mut fault = None;
         for place in world.members() {
             let Some(claim) = world.claim(&[place]) else {
@@ -281,7 +285,7 @@ impl Nemesis for Replace {
         3
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         // The result of a mint is at first on two disks only, so no other replica may be unavailable now.
         let Some(claim) = world.claim_all(Duration::from_secs(20)).await else {
             return Ok(Struck::No);
@@ -290,7 +294,7 @@ impl Nemesis for Replace {
         if world.well(&members, Duration::from_secs(20)).await.is_err() {
             return Ok(Struck::No);
         }
-        let Some(place) = dice.pick(&members) else {
+        let Some(place) = rng.pick(&members) else {
             return Ok(Struck::No);
         };
         let old = world.places[place].id();
@@ -335,11 +339,11 @@ impl Nemesis for KillLeaderInFlight {
         25
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let Some(leader) = world.leader() else {
             return Ok(Struck::No);
         };
-        kill_in_flight(self, world, dice, leader).await
+        kill_in_flight(self, world, rng, leader).await
     }
 }
 
@@ -360,26 +364,26 @@ impl Nemesis for KillOwnerInFlight {
         20
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let mut places: Vec<_> = world.up();
         places.retain(|place| world.members().contains(place));
-        let Some(place) = dice.pick(&places) else {
+        let Some(place) = rng.pick(&places) else {
             return Ok(Struck::No);
         };
-        kill_in_flight(self, world, dice, place).await
+        kill_in_flight(self, world, rng, place).await
     }
 }
 
 async fn kill_in_flight(
     nemesis: &dyn Nemesis,
     world: &Arc<World>,
-    dice: &mut Dice,
+    rng: &mut SeededRng,
     place: Place,
 ) -> Result<Struck, Missed> {
     let Some(claim) = world.claim(&[place]) else {
         return Ok(Struck::No);
     };
-    let Some(flight) = Flight::of(world, dice, place).await else {
+    let Some(flight) = Flight::of(world, rng, place).await else {
         return Ok(Struck::No);
     };
     let client = flight.credential.client.clone();
@@ -397,7 +401,7 @@ async fn kill_in_flight(
         let written = acknowledged_write(world, &flight.credential.provider).await;
         written.then(|| at.elapsed())
     };
-    let away = dice.time(&AWAY);
+    let away = rng.time(&AWAY);
     let again = async {
         sleep(away).await;
         world.places[place].start(&world.net);
@@ -433,14 +437,14 @@ struct Flight {
 
 impl Flight {
     /// Causes a mint by `place`, and waits until the issuer holds its request.
-    async fn of(world: &Arc<World>, dice: &mut Dice, place: Place) -> Option<Self> {
+    async fn of(world: &Arc<World>, rng: &mut SeededRng, place: Place) -> Option<Self> {
         let id = world.places[place].id()?;
         let mut strict: Vec<&Credential> = world
             .credentials
             .iter()
             .filter(|credential| credential.issuer == Issuer::Strict)
             .collect();
-        dice.shuffle(&mut strict);
+        rng.shuffle(&mut strict);
         for credential in strict {
             let Some(status) = world.refresh_status(credential).await else {
                 continue;

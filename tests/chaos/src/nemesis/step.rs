@@ -5,21 +5,21 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use evermint_failpoint::{Action, Point};
+use evermint_failpoint::{FailpointAction, Point};
 use evermint_proto::v1::Verdict;
 use tokio::time::{Instant, sleep};
 
 use super::process::{acknowledged_write, back, failed_reads, minted_after};
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
 use crate::failpoint::{Armed, available};
 use crate::history::{Event, Failover, Place};
+use crate::rng::SeededRng;
 use crate::world::{Claim, Credential, Fault, World};
 
 /// How long a replica may take to reach an armed failpoint.
 const REACH: Duration = Duration::from_secs(8);
 /// How long the leader may take to notice that a replica is lost, or that a ticket has expired.
-const DUTY: Duration = Duration::from_secs(15);
+const LEADER_TASK: Duration = Duration::from_secs(15);
 /// How long a process that killed itself may take to end.
 const GONE: Duration = Duration::from_secs(5);
 /// How long a killed replica stays down.
@@ -101,24 +101,24 @@ impl Nemesis for KillAt {
         2
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         if !available(world) {
             return Ok(Struck::No);
         }
         if Point::MINT.contains(&self.point) {
-            self.in_a_mint(world, dice).await
-        } else if Point::DUTIES.contains(&self.point) {
-            self.on_duty(world, dice).await
+            self.in_a_mint(world, rng).await
+        } else if Point::LEADER_TASKS.contains(&self.point) {
+            self.on_leader_task(world, rng).await
         } else {
-            self.at_the_disk(world, dice).await
+            self.at_the_disk(world, rng).await
         }
     }
 }
 
 impl KillAt {
     /// Kills the owner of a credential when its mint reaches the failpoint.
-    async fn in_a_mint(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let Some(target) = self.target(world, dice, |_| true).await else {
+    async fn in_a_mint(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let Some(target) = self.target(world, rng, |_| true).await else {
             return Ok(Struck::No);
         };
         let Some(claim) = world.claim(&[target.owner]) else {
@@ -130,27 +130,31 @@ impl KillAt {
         if !asked || !acts(&armed, REACH).await {
             return spared(world, &claim, [armed]).await;
         }
-        let died = Instant::now();
+        let killed_at = Instant::now();
         let client = target.credential.client.clone();
         let fault = world.fault(self.family(), self.name(), &claim.places, client);
         gone(world, target.owner, &fault).await?;
         let recovery = Recovery {
             replica: target.owner,
-            died,
+            killed_at,
             failed_before,
             target,
         };
-        recovery.run(world, dice, claim, fault).await
+        recovery.run(world, rng, claim, fault).await
     }
 
-    /// Kills the leader at one of its tasks, which the death of another replica causes.
-    async fn on_duty(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    /// Kills the leader at one of its tasks, which the crash of another replica causes.
+    async fn on_leader_task(
+        &self,
+        world: &Arc<World>,
+        rng: &mut SeededRng,
+    ) -> Result<Struck, Missed> {
         let stays = |place: &Place| !world.spares().contains(place);
         let Some(leader) = world.leader().filter(stays) else {
             return Ok(Struck::No);
         };
         let other = |owner| owner != leader && stays(&owner);
-        let Some(target) = self.target(world, dice, other).await else {
+        let Some(target) = self.target(world, rng, other).await else {
             return Ok(Struck::No);
         };
         let pair = [leader, target.owner];
@@ -168,18 +172,18 @@ impl KillAt {
             Point::BeforeExpire | Point::AfterExpire => key.as_str(),
             _ => "",
         };
-        let duty = self.arm(world, leader, subject)?;
+        let leader_task = self.arm(world, leader, subject)?;
         let armed = arm(world, target.owner, Point::BeforeSend, &key)?;
         let failed_before = failed_reads(world);
         let asked = world.rotate(&target.credential).await;
         if !asked || !acts(&armed, REACH).await {
-            return spared(world, &claim, [armed, duty]).await;
+            return spared(world, &claim, [armed, leader_task]).await;
         }
         let detail = target.credential.client.clone();
         let fault = world.fault(self.family(), self.name(), &pair, detail);
         ended(world, target.owner).await?;
-        let acted = acts(&duty, DUTY).await;
-        let died = Instant::now();
+        let acted = acts(&leader_task, LEADER_TASK).await;
+        let killed_at = Instant::now();
         if acted {
             gone(world, leader, &fault).await?;
         } else {
@@ -188,20 +192,20 @@ impl KillAt {
         }
         let recovery = Recovery {
             replica: leader,
-            died,
+            killed_at,
             failed_before,
             target,
         };
-        let struck = recovery.run(world, dice, claim, fault).await?;
+        let struck = recovery.run(world, rng, claim, fault).await?;
         Ok(if acted { struck } else { Struck::No })
     }
 
     /// Kills the leader between its disk write and the replication.
-    async fn at_the_disk(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
+    async fn at_the_disk(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
         let Some(leader) = world.leader() else {
             return Ok(Struck::No);
         };
-        let Some(target) = self.target(world, dice, |_| true).await else {
+        let Some(target) = self.target(world, rng, |_| true).await else {
             return Ok(Struck::No);
         };
         let Some(claim) = world.claim(&[leader]) else {
@@ -214,16 +218,16 @@ impl KillAt {
         if !acts(&armed, REACH).await {
             return Ok(Struck::No);
         }
-        let died = Instant::now();
+        let killed_at = Instant::now();
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         gone(world, leader, &fault).await?;
         let recovery = Recovery {
             replica: leader,
-            died,
+            killed_at,
             failed_before,
             target,
         };
-        recovery.run(world, dice, claim, fault).await
+        recovery.run(world, rng, claim, fault).await
     }
 
     fn arm(&self, world: &World, place: Place, subject: &str) -> Result<Armed, Missed> {
@@ -234,16 +238,16 @@ impl KillAt {
     async fn target(
         &self,
         world: &Arc<World>,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         will_do: impl Fn(Place) -> bool,
     ) -> Option<Target> {
         let mut credentials: Vec<&Credential> = world.credentials.iter().collect();
-        dice.shuffle(&mut credentials);
+        rng.shuffle(&mut credentials);
         let leader = world.leader();
         // A response that is lost with its replica costs a grant at the strict issuer, so do this seldom.
-        let spare_grants = self.point == Point::AfterAnswer && dice.percent(75);
+        let spare_grants = self.point == Point::AfterAnswer && rng.percent(75);
         credentials.sort_by_key(|credential| spare_grants && !credential.replay_safe);
-        let wants_leader = dice.percent(50);
+        let wants_leader = rng.percent(50);
         let mut other = None;
         for credential in credentials {
             let free = self.busy.with(|busy| busy.insert(credential.key.clone()));
@@ -280,7 +284,7 @@ impl KillAt {
 
 fn arm(world: &World, place: Place, point: Point, subject: &str) -> Result<Armed, Missed> {
     world.places[place].may_end(true);
-    Armed::arm(world, place, point, Action::Kill, subject)
+    Armed::arm(world, place, point, FailpointAction::Kill, subject)
         .map_err(|e| Missed(format!("{point} could not be armed: {e}")))
 }
 
@@ -345,7 +349,7 @@ async fn spared<const N: usize>(
 struct Recovery {
     /// The killed replica.
     replica: Place,
-    died: Instant,
+    killed_at: Instant,
     failed_before: u64,
     /// The credential whose mint was interrupted.
     target: Target,
@@ -355,12 +359,12 @@ impl Recovery {
     async fn run(
         self,
         world: &Arc<World>,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         claim: Claim,
         fault: Fault,
     ) -> Result<Struck, Missed> {
         let Self {
-            died,
+            killed_at,
             failed_before,
             target,
             replica,
@@ -369,9 +373,9 @@ impl Recovery {
         let write = async {
             let provider = &target.credential.provider;
             let written = acknowledged_write(world, provider).await;
-            written.then(|| died.elapsed())
+            written.then(|| killed_at.elapsed())
         };
-        let away = dice.time(&AWAY);
+        let away = rng.time(&AWAY);
         let again = async {
             sleep(away).await;
             for place in &claim.places {
@@ -397,7 +401,7 @@ impl Recovery {
                 replica,
                 client: target.credential.client.clone(),
                 write_ms: write.map(ms),
-                mint_ms: minted.then(|| ms(died.elapsed())),
+                mint_ms: minted.then(|| ms(killed_at.elapsed())),
                 failed_reads: failed_reads(&world) - failed_before,
             }));
         };

@@ -12,8 +12,8 @@ use tokio::time::sleep;
 use super::power::Grid;
 use super::process::{acknowledged_write, back, kill};
 use super::{Missed, Nemesis, Struck};
-use crate::dice::Dice;
 use crate::history::Place;
+use crate::rng::SeededRng;
 use crate::tool::run;
 use crate::world::{Claim, Fault, World};
 
@@ -66,12 +66,12 @@ pub fn all(grid: &Arc<Grid>) -> Vec<Box<dyn Nemesis>> {
         Box::new(Storage { what, grid })
     };
     [
-        What::Full,
-        What::ReadOnly,
-        What::SyncFails,
-        What::SyncSlow,
-        What::Flipped,
-        What::Torn,
+        StorageFault::Full,
+        StorageFault::ReadOnly,
+        StorageFault::SyncFails,
+        StorageFault::SyncSlow,
+        StorageFault::Flipped,
+        StorageFault::Torn,
     ]
     .into_iter()
     .map(boxed)
@@ -79,7 +79,7 @@ pub fn all(grid: &Arc<Grid>) -> Vec<Box<dyn Nemesis>> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum What {
+enum StorageFault {
     Full,
     ReadOnly,
     SyncFails,
@@ -90,7 +90,7 @@ enum What {
 
 /// A disk fault of one replica.
 struct Storage {
-    what: What,
+    what: StorageFault,
     grid: Arc<Grid>,
 }
 
@@ -102,19 +102,19 @@ impl Nemesis for Storage {
 
     fn name(&self) -> &'static str {
         match self.what {
-            What::Full => "disk full",
-            What::ReadOnly => "disk read-only",
-            What::SyncFails => "sync fails",
-            What::SyncSlow => "sync takes long",
-            What::Flipped => "a flipped byte",
-            What::Torn => "a torn tail",
+            StorageFault::Full => "disk full",
+            StorageFault::ReadOnly => "disk read-only",
+            StorageFault::SyncFails => "sync fails",
+            StorageFault::SyncSlow => "sync takes long",
+            StorageFault::Flipped => "a flipped byte",
+            StorageFault::Torn => "a torn tail",
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, dice: &mut Dice) -> Result<Struck, Missed> {
-        let damages = matches!(self.what, What::Flipped | What::Torn);
+    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+        let damages = matches!(self.what, StorageFault::Flipped | StorageFault::Torn);
         let mut places: Vec<Place> = world.members().collect();
-        dice.shuffle(&mut places);
+        rng.shuffle(&mut places);
         let place = places[0];
         let claim = match damages {
             // The result of a mint is at first on two disks only, so no other replica may be unavailable now.
@@ -130,16 +130,16 @@ impl Nemesis for Storage {
         world.places[place].may_end(true);
         let fault = world.fault(self.family(), self.name(), &[place], "");
         match self.what {
-            What::Full => self.full(world, dice, place, &fault).await?,
-            What::ReadOnly => self.read_only(world, place, &fault).await?,
-            What::SyncFails => self.sync(world, dice, place, &fault, "sync-fails").await?,
-            What::SyncSlow => {
-                let ms = dice.number(200..1_500);
+            StorageFault::Full => self.full(world, rng, place, &fault).await?,
+            StorageFault::ReadOnly => self.read_only(world, place, &fault).await?,
+            StorageFault::SyncFails => self.sync(world, rng, place, &fault, "sync-fails").await?,
+            StorageFault::SyncSlow => {
+                let ms = rng.number(200..1_500);
                 let slow = format!("sync-slow {ms}");
-                self.sync(world, dice, place, &fault, &slow).await?;
+                self.sync(world, rng, place, &fault, &slow).await?;
             }
-            What::Flipped | What::Torn => {
-                self.damaged(world, dice, &claim, place, &fault).await?;
+            StorageFault::Flipped | StorageFault::Torn => {
+                self.damaged(world, rng, &claim, place, &fault).await?;
             }
         }
         world.places[place].may_end(false);
@@ -152,7 +152,7 @@ impl Storage {
     async fn full(
         &self,
         world: &Arc<World>,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         place: Place,
         fault: &Fault,
     ) -> Result<(), Missed> {
@@ -164,7 +164,7 @@ impl Storage {
             .map_err(|e| Missed(format!("the disk could not be filled: {e}")))?;
         fault.bites(format!("no space after {bytes} more bytes"));
         others_go_on(world).await?;
-        sleep(dice.time(&LASTS)).await;
+        sleep(rng.time(&LASTS)).await;
         std::fs::remove_file(&filler).map_err(|e| Missed(format!("the filler: {e}")))?;
         well_again(world, place).await
     }
@@ -194,7 +194,7 @@ impl Storage {
     async fn sync(
         &self,
         world: &Arc<World>,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         place: Place,
         fault: &Fault,
         script_text: &str,
@@ -212,7 +212,7 @@ impl Storage {
             })
             .await;
         others_go_on(world).await?;
-        sleep(dice.time(&LASTS)).await;
+        sleep(rng.time(&LASTS)).await;
         std::fs::remove_file(&script).map_err(io)?;
         met?;
         std::fs::remove_file(&hit).map_err(io)?;
@@ -225,7 +225,7 @@ impl Storage {
     async fn damaged(
         &self,
         world: &Arc<World>,
-        dice: &mut Dice,
+        rng: &mut SeededRng,
         claim: &Claim,
         place: Place,
         fault: &Fault,
@@ -236,8 +236,8 @@ impl Storage {
         let mut done = Vec::new();
         let said = loop {
             let what = match self.what {
-                What::Torn => tear(&file, dice),
-                _ => flip(&file, dice, FLIPPED[done.len()]),
+                StorageFault::Torn => tear(&file, rng),
+                _ => flip(&file, rng, FLIPPED[done.len()]),
             };
             done.push(what.map_err(|e| Missed(format!("{}: {e}", file.display())))?);
             if let Some(said) = refuses_to_start(world, place).await? {
@@ -295,19 +295,19 @@ fn fill_up(path: &Path) -> std::io::Result<u64> {
 
 /// Flips a byte in each of `count` records that contain a provider's name. For some records the file has a
 /// newer version elsewhere.
-fn flip(file: &Path, dice: &mut Dice, count: usize) -> std::io::Result<String> {
+fn flip(file: &Path, rng: &mut SeededRng, count: usize) -> std::io::Result<String> {
     const NEEDLE: &[u8] = b"ledger-";
     let bytes = std::fs::read(file)?;
     let windows = bytes.windows(NEEDLE.len()).enumerate();
     let mut places: Vec<usize> = windows
         .filter_map(|(at, window)| (window == NEEDLE).then_some(at))
         .collect();
-    dice.shuffle(&mut places);
+    rng.shuffle(&mut places);
     places.truncate(count);
     let file = std::fs::File::options().write(true).open(file)?;
     for place in &places {
-        let at = place + dice.number(0..7) as usize;
-        let bit = 1 << dice.number(0..8);
+        let at = place + rng.number(0..7) as usize;
+        let bit = 1 << rng.number(0..8);
         file.write_all_at(&[bytes[at] ^ bit], at as u64)?;
     }
     file.sync_all()?;
@@ -316,10 +316,10 @@ fn flip(file: &Path, dice: &mut Dice, count: usize) -> std::io::Result<String> {
 }
 
 /// Truncates the end of the file.
-fn tear(file: &Path, dice: &mut Dice) -> std::io::Result<String> {
+fn tear(file: &Path, rng: &mut SeededRng) -> std::io::Result<String> {
     let bytes = std::fs::read(file)?;
     let end = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64;
-    let keep = end * dice.number(40..95) / 100;
+    let keep = end * rng.number(40..95) / 100;
     let file = std::fs::File::options().write(true).open(file)?;
     file.set_len(keep)?;
     file.sync_all()?;

@@ -92,19 +92,19 @@ fn label(svg: &mut String, lane: usize, text: &str) {
 
 /// Draws the times of each leader.
 fn leaders(svg: &mut String, history: &[Line], length: Nanos) {
-    let mut office: Option<(usize, Nanos)> = None;
-    let close = |svg: &mut String, office: Option<(usize, Nanos)>, until: Nanos| {
-        if let Some((place, since)) = office {
+    let mut leadership: Option<(usize, Nanos)> = None;
+    let close = |svg: &mut String, leadership: Option<(usize, Nanos)>, until: Nanos| {
+        if let Some((place, since)) = leadership {
             bar(svg, place, 30, (since, until), "#9c9", "leads");
         }
     };
     for line in history {
         if let Event::Leads { replica, .. } = line.event {
-            close(svg, office, line.at);
-            office = replica.map(|place| (place, line.at));
+            close(svg, leadership, line.at);
+            leadership = replica.map(|place| (place, line.at));
         }
     }
-    close(svg, office, length);
+    close(svg, leadership, length);
 }
 
 fn strikes(svg: &mut String, summary: &Summary, places: usize) {

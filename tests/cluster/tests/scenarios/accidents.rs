@@ -92,7 +92,7 @@ async fn one_replica_is_dead_and_another_one_comes_back_at_a_new_address() {
     cluster.start_one(moved);
     let took = write(&cluster, "two-of-three").await;
     say(&format!(
-        "serving {took:?} after one of three moved and one died"
+        "serving {took:?} after one of three moved and one was killed"
     ));
     assert!(took < SERVING, "{took:?}");
 }

@@ -19,7 +19,7 @@ const WRITES: u64 = 400;
 const BOUND: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_survives_a_sigkill_of_all_replicas_at_once() {
+async fn acknowledged_writes_survive_a_sigkill_of_all_replicas_at_once() {
     let mut cluster = Cluster::start(Options::default()).await;
     let acknowledged = Arc::new(AtomicU64::new(0));
     let writers: Vec<_> = (0..WRITERS)

@@ -8,7 +8,7 @@ use evermint_issuer::{End, Release};
 const BOUND: Duration = Duration::from_secs(10);
 
 /// Refreshes as a client does, with a timeout.
-async fn refresh(idp: &Idp, grant: &Grant, patience: Duration) -> Option<serde_json::Value> {
+async fn refresh(idp: &Idp, grant: &Grant, timeout: Duration) -> Option<serde_json::Value> {
     let form = format!(
         "grant_type=refresh_token&refresh_token={}",
         grant.refresh_token
@@ -17,7 +17,7 @@ async fn refresh(idp: &Idp, grant: &Grant, patience: Duration) -> Option<serde_j
         .post(idp.token_url())
         .basic_auth(&grant.client, Some(&grant.secret))
         .header("content-type", "application/x-www-form-urlencoded")
-        .timeout(patience)
+        .timeout(timeout)
         .body(form)
         .send()
         .await

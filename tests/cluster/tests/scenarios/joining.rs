@@ -35,7 +35,7 @@ async fn write(cluster: &Cluster, n: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_join_by_tokens_renew_under_load_and_survive_a_leader_that_dies_in_a_join() {
+async fn replicas_join_by_tokens_renew_under_load_and_survive_a_leader_that_crashes_in_a_join() {
     let mut cluster = Cluster::start(Options {
         replicas: 4,
         later: 1,

@@ -50,7 +50,7 @@ fn names(cause: &str, ticket: &Ticket) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_reached_a_killed_replica_is_salvaged_from_its_journal() {
+async fn an_answer_that_reached_a_killed_replica_is_recovered_from_its_journal() {
     let idp = Idp::built_in(Duration::from_secs(120)).await;
     let mut cluster = Cluster::start(options()).await;
     let (credential, ticket) = answer_held(&cluster, &idp).await;
@@ -95,7 +95,7 @@ async fn an_answer_that_reached_a_killed_replica_is_salvaged_from_its_journal() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_answer_that_died_with_its_replica_ends_in_a_verdict_that_names_the_mint() {
+async fn an_answer_that_was_lost_with_its_replica_ends_in_a_verdict_that_names_the_mint() {
     let idp = Idp::built_in(Duration::from_secs(12)).await;
     let mut cluster = Cluster::start(options()).await;
     let (credential, ticket) = answer_held(&cluster, &idp).await;

@@ -20,7 +20,7 @@ fn rotated(ledger: &mut Ledger, at: Duration, token: &Secret) -> Secret {
     refresh(ledger, at, token)
         .ok()
         .and_then(|minted| minted.refresh)
-        .expect("the token lives")
+        .expect("the token is valid")
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn reuse_kills_the_newest_refresh_token_and_every_access_token() {
 }
 
 #[test]
-fn without_detection_reuse_is_refused_and_the_family_lives() {
+fn without_detection_reuse_is_refused_and_the_family_stays_valid() {
     let (mut ledger, first) = ledger(Client::new("c").rotation(Rotation::SingleUseNoDetection));
     let second = rotated(&mut ledger, SECOND, &first);
     assert!(refresh(&mut ledger, SECOND, &first).err().unwrap().reuse);

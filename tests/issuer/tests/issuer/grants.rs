@@ -293,7 +293,7 @@ async fn refusals_carry_the_codes_of_rfc_6749() {
 async fn a_service_account_is_served_for_its_own_signature_only() {
     let (issuer, _) = issuer().await;
     let account = issuer.handle().service_account("robot@x.test").unwrap();
-    let stranger = evermint_issuer::ServiceAccount::generate("robot@x.test").unwrap();
+    let foreign = evermint_issuer::ServiceAccount::generate("robot@x.test").unwrap();
     let assertion = |key: &evermint_issuer::ServiceAccount| {
         let now = jsonwebtoken::get_current_timestamp();
         let claims = json!({
@@ -313,7 +313,7 @@ async fn a_service_account_is_served_for_its_own_signature_only() {
             .body["client_id"],
         "robot@x.test"
     );
-    let bad = post(issuer.url(), &[grant, ("assertion", &assertion(&stranger))])
+    let bad = post(issuer.url(), &[grant, ("assertion", &assertion(&foreign))])
         .await
         .unwrap();
     assert_eq!(bad.error(), (400, "invalid_grant".into()));

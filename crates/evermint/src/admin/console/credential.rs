@@ -14,8 +14,8 @@ use serde::Deserialize;
 use tonic::Status;
 
 use super::credentials::{state_of, story};
-use super::pages::{self, Event};
-use super::{Console, Reader, Refused, clock, html};
+use super::pages::{self, EventRow};
+use super::{ApiRefusal, Console, ConsoleUser, clock, html};
 use crate::page::{Page, absolute};
 use crate::view::explain::{Explanation, WaitsFor};
 
@@ -39,8 +39,8 @@ pub(super) struct Id {
 pub(super) async fn show(
     State(console): State<Console>,
     Query(id): Query<Id>,
-    reader: Reader,
-) -> Result<Response, Refused> {
+    reader: ConsoleUser,
+) -> Result<Response, ApiRefusal> {
     // Checks the role of the reader, too.
     let refresh = reader.refresh(&id).await?;
     let node = &console.replica()?.node;
@@ -56,7 +56,7 @@ pub(super) async fn show(
     let credential = state.credentials.get(&credential).ok_or_else(missing)?;
     let now = node.now();
     let times = clock(now.0);
-    let mut page = pages::Credential {
+    let mut page = pages::CredentialPage {
         frame: reader.frame(id.key.to_string()),
         workspace: id.workspace.to_string(),
         provider: id.provider.to_string(),
@@ -90,7 +90,10 @@ pub(super) async fn show(
 }
 
 /// Mints now. The page then shows the mint.
-pub(super) async fn rotate(reader: Reader, Form(id): Form<Id>) -> Result<Response, Refused> {
+pub(super) async fn rotate(
+    reader: ConsoleUser,
+    Form(id): Form<Id>,
+) -> Result<Response, ApiRefusal> {
     let request = v1::RotateCredentialRequest {
         workspace: id.workspace.to_string(),
         provider: id.provider.to_string(),
@@ -103,7 +106,7 @@ pub(super) async fn rotate(reader: Reader, Form(id): Form<Id>) -> Result<Respons
     Ok(Redirect::to(&link).into_response())
 }
 
-impl Reader {
+impl ConsoleUser {
     /// The status of a refresh; `None` for a static credential.
     async fn refresh(&self, id: &Id) -> Result<Option<v1::RefreshStatus>, Status> {
         let request = v1::GetRefreshStatusRequest {
@@ -122,7 +125,7 @@ impl Reader {
         id: &Id,
         refresh: v1::RefreshStatus,
         times: &Page,
-        page: &mut pages::Credential,
+        page: &mut pages::CredentialPage,
     ) -> Result<(), Status> {
         let cluster = self.cluster().await?;
         let request = v1::ListAuditRequest {
@@ -157,7 +160,7 @@ impl Reader {
         }
         let next = story.next().into_iter().rev();
         page.next = next.map(|(at, text)| step(times, at, text)).collect();
-        let mints = story.mints().map(|(record, mint)| Event {
+        let mints = story.mints().map(|(record, mint)| EventRow {
             id: format!("event-{}", record.number),
             text: mint,
             ..step(times, record.at_ms, String::new())
@@ -168,8 +171,8 @@ impl Reader {
     }
 }
 
-fn step(times: &Page, at: u64, text: String) -> Event {
-    Event {
+fn step(times: &Page, at: u64, text: String) -> EventRow {
+    EventRow {
         id: String::new(),
         when: times.when(at),
         at: absolute(at),

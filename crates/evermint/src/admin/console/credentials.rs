@@ -10,7 +10,7 @@ use evermint_core::time::{UnixMs, millis};
 use evermint_gateway::Caller;
 use serde::Deserialize;
 
-use super::pages::{Group, Life, Row};
+use super::pages::{CredentialGroup, CredentialRow, LifetimeBar};
 use super::{clock, link};
 use crate::page::{Cell, Page, Tone};
 use crate::view::{verdict_cell, verdict_tone};
@@ -34,7 +34,7 @@ pub(super) struct Filter {
 
 /// Kinds of states in the order of the list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum StateKind {
     Problems,
     Recovering,
     New,
@@ -42,7 +42,7 @@ enum Kind {
     Static,
 }
 
-impl Kind {
+impl StateKind {
     const ALL: [Self; 5] = [
         Self::Problems,
         Self::Recovering,
@@ -94,9 +94,9 @@ pub(super) fn state_of(credential: &Credential, now: UnixMs) -> Cell {
 }
 
 /// A part of the matching credentials.
-pub(super) struct Found {
-    pub(super) rows: Vec<Row>,
-    pub(super) groups: Vec<Group>,
+pub(super) struct SearchResult {
+    pub(super) rows: Vec<CredentialRow>,
+    pub(super) groups: Vec<CredentialGroup>,
     /// Credentials with a problem among those that the caller may see.
     pub(super) problems: usize,
     pub(super) first: usize,
@@ -106,7 +106,7 @@ pub(super) struct Found {
 }
 
 struct Match<'a> {
-    kind: Kind,
+    kind: StateKind,
     end: Option<UnixMs>,
     provider: &'a Provider,
     credential: &'a Credential,
@@ -114,7 +114,7 @@ struct Match<'a> {
 
 impl Filter {
     /// Searches the credentials that the caller may see. Takes longer with more credentials.
-    pub(super) fn find(&self, state: &State, now: UnixMs, caller: &Caller) -> Found {
+    pub(super) fn find(&self, state: &State, now: UnixMs, caller: &Caller) -> SearchResult {
         let query = self.q.to_lowercase();
         let words: Vec<&str> = query.split_whitespace().collect();
         let mut readable: BTreeMap<&Workspace, bool> = BTreeMap::new();
@@ -130,8 +130,8 @@ impl Filter {
             };
             let shown = state_of(credential, now);
             let verdict = shown.text();
-            let kind = Kind::of(verdict);
-            problems += usize::from(kind == Kind::Problems);
+            let kind = StateKind::of(verdict);
+            problems += usize::from(kind == StateKind::Problems);
             if !words.is_empty() {
                 let (name, key) = (&provider.name, &credential.id.key);
                 let cause = credential.refresh.as_ref().map_or("", |r| &r.health.cause);
@@ -161,9 +161,9 @@ impl Filter {
         });
         let times = clock(now.0);
         let page = matches.iter().skip(self.from).take(PAGE);
-        let rows: Vec<Row> = page.map(|found| found.row(state, now, &times)).collect();
+        let rows: Vec<CredentialRow> = page.map(|found| found.row(state, now, &times)).collect();
         let end = self.from + rows.len();
-        Found {
+        SearchResult {
             groups: self.groups(&counts),
             problems,
             first: self.from + 1,
@@ -175,17 +175,17 @@ impl Filter {
         }
     }
 
-    fn groups(&self, counts: &BTreeMap<Kind, usize>) -> Vec<Group> {
-        let all = Group {
+    fn groups(&self, counts: &BTreeMap<StateKind, usize>) -> Vec<CredentialGroup> {
+        let all = CredentialGroup {
             name: "All",
             link: self.link("", 0),
             tone: "",
             is_chosen: self.show.is_empty(),
             count: counts.values().sum(),
         };
-        let kinds = Kind::ALL.into_iter().map(|kind| {
+        let kinds = StateKind::ALL.into_iter().map(|kind| {
             let count = counts.get(&kind).copied().unwrap_or(0);
-            Group {
+            CredentialGroup {
                 name: kind.name(),
                 link: self.link(kind.name(), 0),
                 tone: if count > 0 { kind.tone() } else { "" },
@@ -207,14 +207,14 @@ impl Filter {
 }
 
 impl Match<'_> {
-    fn row(&self, state: &State, now: UnixMs, times: &Page) -> Row {
+    fn row(&self, state: &State, now: UnixMs, times: &Page) -> CredentialRow {
         let (provider, credential) = (self.provider, self.credential);
         let when = |at: Option<UnixMs>| at.map_or_else(String::new, |at| times.when(at.0));
         let refresh = credential.refresh.as_ref();
         let owner = refresh.and_then(|_| state.shards.get(&credential.shard));
         let due = credential.due().map(|(at, _)| at.max(now));
         let is_default = provider.workspace == Workspace::default_workspace();
-        Row {
+        CredentialRow {
             id: credential.id.to_string(),
             link: story(
                 &provider.workspace,
@@ -230,7 +230,7 @@ impl Match<'_> {
             state: state_of(credential, now),
             cause: refresh.map_or_else(String::new, |refresh| refresh.health.cause.clone()),
             expires: when(self.end),
-            life: life(credential, now),
+            lifetime_bar: lifetime_bar(credential, now),
             last_mint: when(refresh.and_then(|refresh| refresh.last_mint_at)),
             next_mint: match credential.ticket() {
                 Some(_) => "running".to_owned(),
@@ -253,13 +253,13 @@ pub(super) fn story(workspace: &Workspace, provider: &str, key: &str) -> String 
 }
 
 /// Returns the remaining lifetime of a minted token, if it expires.
-fn life(credential: &Credential, now: UnixMs) -> Option<Life> {
+fn lifetime_bar(credential: &Credential, now: UnixMs) -> Option<LifetimeBar> {
     credential.refresh.as_ref()?;
     let value = credential.value.as_ref()?;
     let end = value.expires_at?;
     let lifetime = millis(end.since(value.issued_at)).max(1);
     let left = |at: UnixMs| (millis(end.since(at)) * 100 / lifetime).min(100);
-    Some(Life {
+    Some(LifetimeBar {
         left: left(now),
         due: credential.due().map(|(due, _)| left(due)),
     })
@@ -319,7 +319,7 @@ mod tests {
         state.credentials.insert(id, Arc::new(credential));
     }
 
-    fn names(found: &Found) -> Vec<&str> {
+    fn names(found: &SearchResult) -> Vec<&str> {
         found.rows.iter().map(|row| row.provider.as_str()).collect()
     }
 

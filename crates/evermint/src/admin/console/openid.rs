@@ -14,13 +14,13 @@ use axum::response::{IntoResponse as _, Redirect, Response};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use evermint_gateway::Login;
-use evermint_minter::{BrowserLogin, Web};
+use evermint_gateway::LocalLogin;
+use evermint_minter::{BrowserLogin, WebClient};
 use url::Url;
 use uuid::Uuid;
 
 use super::sessions::{Expiring, cookie};
-use super::{Console, Destination, Refused, here};
+use super::{AfterLogin, ApiRefusal, Console, here};
 use crate::admin::Observed;
 
 /// The path that begins a login.
@@ -36,11 +36,11 @@ pub(crate) struct OpenId {
     pub(crate) issuer: String,
     pub(crate) client_id: String,
     pub(crate) client_secret_file: Option<PathBuf>,
-    pub(crate) web: Arc<Web>,
+    pub(crate) web: Arc<WebClient>,
 }
 
 /// The logins that have begun, by their states.
-pub(super) struct Logins(Expiring<Begun>);
+pub(super) struct Logins(Expiring<PendingLogin>);
 
 impl Default for Logins {
     fn default() -> Self {
@@ -48,7 +48,7 @@ impl Default for Logins {
     }
 }
 
-struct Begun {
+struct PendingLogin {
     login: BrowserLogin,
     nonce: String,
     token_endpoint: String,
@@ -65,14 +65,14 @@ impl OpenId {
     }
 
     /// Begins a login that ends at `redirect_uri`. Returns the login page of the provider.
-    async fn begin(&self, redirect_uri: Url, to: String) -> Result<(Url, Begun), String> {
+    async fn begin(&self, redirect_uri: Url, to: String) -> Result<(Url, PendingLogin), String> {
         let provider = self.web.openid_provider(&self.issuer).await?;
         let login = BrowserLogin::start(redirect_uri).map_err(|error| error.to_string())?;
         let page = &provider.authorization_endpoint;
         let mut page = login.url(page, &self.client_id, &provider.scopes)?;
         let nonce = Uuid::new_v4().simple().to_string();
         page.query_pairs_mut().append_pair("nonce", &nonce);
-        let begun = Begun {
+        let begun = PendingLogin {
             login,
             nonce,
             token_endpoint: provider.token_endpoint,
@@ -85,9 +85,9 @@ impl OpenId {
     async fn finish(
         &self,
         replica: &Observed,
-        begun: &Begun,
+        begun: &PendingLogin,
         redirected: &Url,
-    ) -> Result<Login, String> {
+    ) -> Result<LocalLogin, String> {
         let code = begun.login.material(redirected);
         let code = code.map_err(|error| error.to_string())?;
         let mut config = RefreshConfig::new(Strategy::OAuth2RefreshToken, &begun.token_endpoint);
@@ -119,8 +119,8 @@ fn cookie_name(state: &str) -> String {
 pub(super) async fn start(
     State(console): State<Console>,
     headers: HeaderMap,
-    Query(Destination { to }): Query<Destination>,
-) -> Result<Response, Refused> {
+    Query(AfterLogin { to }): Query<AfterLogin>,
+) -> Result<Response, ApiRefusal> {
     let Some(provider) = &console.replica()?.openid else {
         return Ok(Redirect::to("/login").into_response());
     };
@@ -147,7 +147,7 @@ pub(super) async fn finish(
     ConnectInfo(address): ConnectInfo<SocketAddr>,
     headers: HeaderMap,
     uri: Uri,
-) -> Result<Response, Refused> {
+) -> Result<Response, ApiRefusal> {
     let replica = console.replica()?;
     let redirected = here(&headers, &uri.to_string())?;
     let state = redirected.query_pairs().find(|(name, _)| name == "state");

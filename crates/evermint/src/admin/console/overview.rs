@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::credentials::{Filter, story};
 use super::pages::{self, Overview};
-use super::{Console, Reader, Refused, clock, html};
+use super::{ApiRefusal, Console, ConsoleUser, clock, html};
 use crate::page::{Cell, Page, Tone, absolute, span};
 use crate::view::{audit, cluster, name};
 
@@ -30,8 +30,8 @@ const SILENT: u64 = 3_000;
 pub(super) async fn show(
     State(console): State<Console>,
     Query(filter): Query<Filter>,
-    reader: Reader,
-) -> Result<Response, Refused> {
+    reader: ConsoleUser,
+) -> Result<Response, ApiRefusal> {
     let cluster = reader.cluster().await?;
     let records = match reader.caller.may(AUDIT, None) {
         true => Some(reader.newest_records().await?),
@@ -70,13 +70,13 @@ pub(super) async fn show(
     // Reads all credentials.
     let page = tokio::task::spawn_blocking(page).await;
     page.map_err(|_| {
-        Refused::from(Status::internal(
+        ApiRefusal::from(Status::internal(
             "the search failed; see the log of the replica",
         ))
     })
 }
 
-impl Reader {
+impl ConsoleUser {
     async fn newest_records(&self) -> Result<Vec<v1::AuditRecord>, Status> {
         let request = v1::ListAuditRequest {
             newest: true,
@@ -91,7 +91,11 @@ impl Reader {
 }
 
 /// The newest records first. The newest failed mint of a credential stands for all of them.
-fn events(records: Vec<v1::AuditRecord>, state: &ClusterState, times: &Page) -> Vec<pages::Event> {
+fn events(
+    records: Vec<v1::AuditRecord>,
+    state: &ClusterState,
+    times: &Page,
+) -> Vec<pages::EventRow> {
     let mut failed = BTreeSet::new();
     let shown = records
         .into_iter()
@@ -126,7 +130,7 @@ fn headline(cluster: &v1::GetClusterStatusResponse) -> Cell {
     }
 }
 
-fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pages::Replica {
+fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pages::ReplicaRow {
     let mut details = vec![format!("{} shards", replica.shards)];
     if let Some(lag) = replica.lag.filter(|lag| *lag > 0) {
         details.push(format!("{lag} entries behind"));
@@ -135,7 +139,7 @@ fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pag
         details.push(format!("silent for {}", span(ms)));
     }
     details.push(replica.api_address.clone());
-    pages::Replica {
+    pages::ReplicaRow {
         id: replica.id,
         role: match replica.voter {
             _ if cluster.leader == Some(replica.id) => "leader",
@@ -152,7 +156,7 @@ fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pag
     }
 }
 
-fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages::Event {
+fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages::EventRow {
     let (event, object, result) = audit::summary(record);
     let credential = match &record.event {
         Some(Event::Mint(v1::MintEvent {
@@ -193,7 +197,7 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
         Tone::Good => Tone::Plain,
         tone => tone,
     };
-    pages::Event {
+    pages::EventRow {
         id: format!("event-{}", record.number),
         when: times.when(record.at_ms),
         at: absolute(record.at_ms),

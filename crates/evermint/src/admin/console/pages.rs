@@ -26,7 +26,7 @@ pub(super) struct LoginForm {
 /// A request that was refused.
 #[derive(Template)]
 #[template(path = "problem.html")]
-pub(super) struct Problem {
+pub(super) struct ProblemPage {
     pub(super) frame: Frame,
     pub(super) problem: String,
 }
@@ -38,12 +38,12 @@ pub(super) struct Overview {
     pub(super) frame: Frame,
     pub(super) cluster: Cell,
     pub(super) warnings: Vec<Cell>,
-    pub(super) replicas: Vec<Replica>,
+    pub(super) replicas: Vec<ReplicaRow>,
     pub(super) query: String,
     /// The chosen group; empty for all.
     pub(super) group: String,
-    pub(super) groups: Vec<Group>,
-    pub(super) credentials: Vec<Row>,
+    pub(super) groups: Vec<CredentialGroup>,
+    pub(super) credentials: Vec<CredentialRow>,
     /// Position of the first row, from 1.
     pub(super) first: usize,
     /// All credentials that match.
@@ -51,11 +51,11 @@ pub(super) struct Overview {
     pub(super) previous: Option<String>,
     pub(super) next: Option<String>,
     /// `None` if the caller may not read the audit trail.
-    pub(super) events: Option<Vec<Event>>,
+    pub(super) events: Option<Vec<EventRow>>,
 }
 
 /// A replica of the cluster.
-pub(super) struct Replica {
+pub(super) struct ReplicaRow {
     pub(super) id: u64,
     pub(super) role: &'static str,
     pub(super) health: Cell,
@@ -63,7 +63,7 @@ pub(super) struct Replica {
 }
 
 /// A choice of credentials.
-pub(super) struct Group {
+pub(super) struct CredentialGroup {
     pub(super) name: &'static str,
     pub(super) link: String,
     pub(super) tone: &'static str,
@@ -72,7 +72,7 @@ pub(super) struct Group {
 }
 
 /// A credential in the list.
-pub(super) struct Row {
+pub(super) struct CredentialRow {
     pub(super) id: String,
     pub(super) link: String,
     /// Empty if the caller sees only one.
@@ -83,7 +83,7 @@ pub(super) struct Row {
     pub(super) cause: String,
     /// Empty if it does not expire.
     pub(super) expires: String,
-    pub(super) life: Option<Life>,
+    pub(super) lifetime_bar: Option<LifetimeBar>,
     /// Empty if there was none.
     pub(super) last_mint: String,
     /// Empty if none is planned.
@@ -93,14 +93,14 @@ pub(super) struct Row {
 }
 
 /// The remaining part of a token's lifetime, in percent.
-pub(super) struct Life {
+pub(super) struct LifetimeBar {
     pub(super) left: u64,
     /// The part that is left when the next mint is due.
     pub(super) due: Option<u64>,
 }
 
 /// An audit record, or an event in the history of a credential.
-pub(super) struct Event {
+pub(super) struct EventRow {
     pub(super) id: String,
     pub(super) when: String,
     /// The time in RFC 3339.
@@ -115,7 +115,7 @@ pub(super) struct Event {
 /// The history of a credential.
 #[derive(Template)]
 #[template(path = "credential.html")]
-pub(super) struct Credential {
+pub(super) struct CredentialPage {
     pub(super) frame: Frame,
     pub(super) workspace: String,
     pub(super) provider: String,
@@ -126,9 +126,9 @@ pub(super) struct Credential {
     pub(super) may_rotate: bool,
     pub(super) fields: Vec<(&'static str, String)>,
     /// The latest is the first.
-    pub(super) next: Vec<Event>,
+    pub(super) next: Vec<EventRow>,
     /// The newest is the first.
-    pub(super) mints: Vec<Event>,
+    pub(super) mints: Vec<EventRow>,
     /// The reason why there are none; empty if there can be.
     pub(super) mints_problem: String,
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, header};
-use evermint_gateway::Login;
+use evermint_gateway::LocalLogin;
 use uuid::Uuid;
 
 /// Time until a browser has to log in again.
@@ -70,7 +70,7 @@ pub(super) fn cookie(headers: &HeaderMap, name: &str) -> Option<String> {
 }
 
 /// The current logins.
-pub(super) struct Sessions(Expiring<Login>);
+pub(super) struct Sessions(Expiring<LocalLogin>);
 
 impl Default for Sessions {
     fn default() -> Self {
@@ -80,7 +80,7 @@ impl Default for Sessions {
 
 impl Sessions {
     /// Begins a session, and returns its cookie.
-    pub(super) fn begin(&self, headers: &HeaderMap, login: Login) -> String {
+    pub(super) fn begin(&self, headers: &HeaderMap, login: LocalLogin) -> String {
         let id = Uuid::new_v4().simple().to_string();
         let name = cookie_name(headers);
         let cookie = format!("{name}={id}; Path=/; HttpOnly; SameSite=Lax");
@@ -89,7 +89,7 @@ impl Sessions {
     }
 
     /// The login of the browser.
-    pub(super) fn login(&self, headers: &HeaderMap) -> Option<Login> {
+    pub(super) fn login(&self, headers: &HeaderMap) -> Option<LocalLogin> {
         let id = cookie(headers, &cookie_name(headers))?;
         let sessions = self.0.current();
         sessions.get(&id).map(|(_, login)| login.clone())

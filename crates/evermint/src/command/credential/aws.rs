@@ -3,15 +3,15 @@
 use anyhow::Result;
 use serde::Serialize;
 
-use super::{Source, rfc3339};
+use super::{CredentialSource, rfc3339};
 use crate::exit::advised;
 use crate::gateways::ClientArgs;
 use crate::out;
-use crate::tokens::Token;
+use crate::tokens::FetchedToken;
 
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct Credentials<'a> {
+struct ProcessCredentials<'a> {
     version: u8,
     access_key_id: &'a str,
     secret_access_key: &'a str,
@@ -21,11 +21,11 @@ struct Credentials<'a> {
     expiration: Option<String>,
 }
 
-pub(super) async fn run(source: &Source, client: &ClientArgs) -> Result<()> {
+pub(super) async fn run(source: &CredentialSource, client: &ClientArgs) -> Result<()> {
     out::write(&answer(&source.token(client).await?)?)
 }
 
-pub(super) fn answer(token: &Token) -> Result<String> {
+pub(super) fn answer(token: &FetchedToken) -> Result<String> {
     let needed = |name: &str| {
         token.get(name).ok_or_else(|| {
             advised(
@@ -34,7 +34,7 @@ pub(super) fn answer(token: &Token) -> Result<String> {
             )
         })
     };
-    let credentials = Credentials {
+    let credentials = ProcessCredentials {
         version: 1,
         access_key_id: needed("AWS_ACCESS_KEY_ID")?,
         secret_access_key: needed("AWS_SECRET_ACCESS_KEY")?,

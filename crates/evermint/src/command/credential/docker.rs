@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use anyhow::{Context, Result, anyhow};
 use serde_json::json;
 
-use super::{Source, username};
+use super::{CredentialSource, username};
 use crate::gateways::ClientArgs;
 use crate::{exit, out};
 
@@ -19,9 +19,9 @@ const NOT_FOUND: &str = "credentials not found in native keychain";
 const NO_SERVER: &str = "no credentials server URL";
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct DockerArgs {
     #[command(flatten)]
-    source: Source,
+    source: CredentialSource,
     /// The registry that gets the token, with its port if it has one. Other registries get nothing.
     #[arg(long, value_name = "HOST")]
     host: String,
@@ -33,7 +33,7 @@ pub struct Args {
     operation: String,
 }
 
-impl Args {
+impl DockerArgs {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
         match self.answer(client).await {
             Ok(answer) => {

@@ -2,10 +2,10 @@
 
 use anyhow::Result;
 
-use super::{Source, quoted};
+use super::{CredentialSource, quoted};
 use crate::gateways::ClientArgs;
 use crate::out;
-use crate::tokens::Token;
+use crate::tokens::FetchedToken;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -16,15 +16,15 @@ Examples:
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct EnvArgs {
     #[command(flatten)]
-    source: Source,
+    source: CredentialSource,
     /// Put `export` before each variable, for `eval` in a shell.
     #[arg(long)]
     export: bool,
 }
 
-impl Args {
+impl EnvArgs {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
         let prefix = if self.export { "export " } else { "" };
         out::write(&variables(prefix, &self.source.token(client).await?))
@@ -32,7 +32,7 @@ impl Args {
 }
 
 /// A line for each value. Values that a shell would change are quoted.
-pub(super) fn variables(prefix: &str, token: &Token) -> String {
+pub(super) fn variables(prefix: &str, token: &FetchedToken) -> String {
     let lines = token.values.keys().map(|name| {
         let value = token.get(name).unwrap_or_default();
         format!("{prefix}{name}={}\n", quoted(value))

@@ -12,11 +12,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{SECRET, Source, env};
+use super::{CredentialSource, SECRET, env};
 use crate::gateways::ClientArgs;
 use crate::out::note;
 use crate::serve::Stop;
-use crate::tokens::{Token, TokenReader};
+use crate::tokens::{FetchedToken, TokenReader};
 use crate::value::read_file;
 
 const EXAMPLES: &str = "\
@@ -41,15 +41,15 @@ const EXEC: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
-pub struct Args {
+pub struct FileArgs {
     #[command(flatten)]
-    source: Source,
+    source: CredentialSource,
     /// The file to write. Its directory must be writable.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     /// Content of the file.
     #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
-    format: Format,
+    format: FileFormat,
     /// Command for `sh -c` after each change. It may take a minute.
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
@@ -65,7 +65,7 @@ pub struct Args {
 }
 
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
-enum Format {
+enum FileFormat {
     /// The token alone.
     #[default]
     Value,
@@ -86,7 +86,7 @@ fn signal(text: &str) -> Result<Signal> {
     })
 }
 
-impl Args {
+impl FileArgs {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
         let mut stop = Stop::new()?;
         let reader = self.source.reader(client)?;
@@ -137,10 +137,10 @@ impl Args {
     }
 
     /// Writes the file if its content differs, and notifies the program that uses it.
-    async fn put(&self, token: &Token) -> Result<()> {
+    async fn put(&self, token: &FetchedToken) -> Result<()> {
         let content = match self.format {
-            Format::Value => Secret::from(token.value()),
-            Format::Env => Secret::from(env::variables("", token)),
+            FileFormat::Value => Secret::from(token.value()),
+            FileFormat::Env => Secret::from(env::variables("", token)),
         };
         let present = std::fs::read(&self.out).map(Secret::new);
         if present.is_ok_and(|present| present.expose() == content.expose()) {
@@ -186,13 +186,13 @@ impl Args {
 }
 
 /// Whether `token` replaces `last`, which a replica confirmed this long ago.
-fn is_newer(token: &Token, last: &Token, confirmed: Duration) -> bool {
+fn is_newer(token: &FetchedToken, last: &FetchedToken, confirmed: Duration) -> bool {
     token.generation > last.generation
         || (token.generation < last.generation && confirmed > IGNORE_OLDER)
 }
 
 /// How long a replica may wait for a change: at most half of the token's remaining lifetime.
-fn wait(token: &Token) -> Duration {
+fn wait(token: &FetchedToken) -> Duration {
     let left = token.expires_at.map_or(WAIT_MAX, |end| {
         Duration::try_from(end.duration_since(Timestamp::now())).unwrap_or_default()
     });

@@ -10,9 +10,9 @@ use anyhow::{Context, Result};
 use evermint_core::secret::Secret;
 use serde_json::{Value, json};
 
-use super::Source;
+use super::CredentialSource;
 use crate::gateways::ClientArgs;
-use crate::tokens::Token;
+use crate::tokens::FetchedToken;
 use crate::{exit, out};
 
 /// The kind of token that the configuration of the external account names.
@@ -22,7 +22,7 @@ const OUTPUT_FILE: &str = "GOOGLE_EXTERNAL_ACCOUNT_OUTPUT_FILE";
 const JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
 const SAML2: &str = "urn:ietf:params:oauth:token-type:saml2";
 
-pub(super) async fn run(source: &Source, client: &ClientArgs) -> Result<()> {
+pub(super) async fn run(source: &CredentialSource, client: &ClientArgs) -> Result<()> {
     let token_type = std::env::var(TOKEN_TYPE).unwrap_or_else(|_| JWT.to_owned());
     let answer = match source.token(client).await {
         Ok(token) => response(&token_type, &token),
@@ -38,7 +38,7 @@ pub(super) async fn run(source: &Source, client: &ClientArgs) -> Result<()> {
     out::write(&format!("{answer}\n"))
 }
 
-fn response(token_type: &str, token: &Token) -> Value {
+fn response(token_type: &str, token: &FetchedToken) -> Value {
     let field = match token_type {
         SAML2 => "saml_response",
         _ => "id_token",

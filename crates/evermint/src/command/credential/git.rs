@@ -5,18 +5,18 @@ use std::io::Read;
 
 use anyhow::{Context, Result, bail};
 
-use super::{Source, username};
+use super::{CredentialSource, username};
 use crate::gateways::{ClientArgs, is_loopback};
 use crate::out;
-use crate::tokens::Token;
+use crate::tokens::FetchedToken;
 
 /// Longest request in bytes.
 const REQUEST_MAX: u64 = 64 << 10;
 
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub struct GitArgs {
     #[command(flatten)]
-    source: Source,
+    source: CredentialSource,
     /// The host that gets the token, with its port if that is not 443. Other hosts get nothing.
     #[arg(long, default_value = "github.com", value_name = "HOST")]
     host: String,
@@ -30,13 +30,13 @@ pub struct Args {
 
 /// The attributes of a request that matter here.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Request {
+struct GitRequest {
     protocol: String,
     host: String,
     username: Option<String>,
 }
 
-impl Request {
+impl GitRequest {
     /// Reads `KEY=VALUE` lines up to an empty line.
     fn parse(text: &str) -> Self {
         let mut request = Self::default();
@@ -60,7 +60,7 @@ impl Request {
     }
 }
 
-impl Args {
+impl GitArgs {
     /// Answers `get`. `store` and `erase` do nothing, and git expects helpers to ignore other operations.
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
         let mut text = String::new();
@@ -68,7 +68,7 @@ impl Args {
         input
             .read_to_string(&mut text)
             .context("cannot read git's request from standard input")?;
-        let request = Request::parse(&text);
+        let request = GitRequest::parse(&text);
         if self.operation != "get" || !request.is_for(&self.host) {
             return Ok(());
         }
@@ -79,7 +79,7 @@ impl Args {
     }
 }
 
-fn answer(username: &str, token: &Token) -> Result<String> {
+fn answer(username: &str, token: &FetchedToken) -> Result<String> {
     if token.value().contains(['\n', '\0']) {
         bail!(
             "the credential {} is not a password: it has several lines",
@@ -112,12 +112,12 @@ mod tests {
             ("", false),
         ] {
             assert_eq!(
-                Request::parse(text).is_for("github.com"),
+                GitRequest::parse(text).is_for("github.com"),
                 expected,
                 "{text}"
             );
         }
-        let local = Request::parse("protocol=http\nhost=127.0.0.1:8080\nusername=me\n");
+        let local = GitRequest::parse("protocol=http\nhost=127.0.0.1:8080\nusername=me\n");
         assert!(local.is_for("127.0.0.1:8080"));
         assert_eq!(local.username.as_deref(), Some("me"));
     }

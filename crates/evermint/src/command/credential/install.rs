@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use clap::Subcommand;
 use serde_json::{Map, Value, json};
 
-use super::{SECRET, Source, command_line};
+use super::{CredentialSource, SECRET, command_line};
 use crate::exit::{advised, report};
 use crate::gateways::ClientArgs;
 use crate::out::{self, note};
@@ -29,7 +29,7 @@ const TRIAL: Duration = Duration::from_secs(5);
 /// The programs that can be configured.
 #[derive(Debug, Subcommand)]
 #[allow(missing_docs, reason = "documented as flags")]
-pub enum Command {
+pub enum InstallCommand {
     /// Add the helper to git's global configuration, for one host.
     Git {
         #[command(flatten)]
@@ -89,13 +89,13 @@ pub enum Command {
 #[derive(clap::Args, Debug)]
 pub struct Common {
     #[command(flatten)]
-    source: Source,
+    source: CredentialSource,
     /// Print the changes without making them.
     #[arg(long)]
     dry_run: bool,
 }
 
-impl Command {
+impl InstallCommand {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
         let common = self.common();
         let source = &common.source;

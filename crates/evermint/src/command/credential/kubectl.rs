@@ -4,18 +4,18 @@ use anyhow::Result;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Source, rfc3339};
+use super::{CredentialSource, rfc3339};
 use crate::exit::usage;
 use crate::gateways::ClientArgs;
 use crate::out;
-use crate::tokens::Token;
+use crate::tokens::FetchedToken;
 
 /// The variable in which client-go describes the cluster and the expected version.
 const INFO: &str = "KUBERNETES_EXEC_INFO";
 const V1: &str = "client.authentication.k8s.io/v1";
 const V1BETA1: &str = "client.authentication.k8s.io/v1beta1";
 
-pub(super) async fn run(source: &Source, client: &ClientArgs) -> Result<()> {
+pub(super) async fn run(source: &CredentialSource, client: &ClientArgs) -> Result<()> {
     let version = version(std::env::var(INFO).ok().as_deref())?;
     let token = source.token(client).await?;
     out::write(&answer(version, &token))
@@ -42,7 +42,7 @@ fn version(info: Option<&str>) -> Result<&'static str> {
     }
 }
 
-fn answer(version: &str, token: &Token) -> String {
+fn answer(version: &str, token: &FetchedToken) -> String {
     let mut status = json!({ "token": token.value() });
     if let Some(end) = token.expires_at {
         status["expirationTimestamp"] = rfc3339(end).into();

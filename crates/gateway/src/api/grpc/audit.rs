@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Services, encode, open};
 use crate::operations::audit::{AuditFilter, EventKind};
-use crate::operations::page::Page;
+use crate::operations::page::PageRequest;
 use crate::validate::RequestValidator;
 
 #[tonic::async_trait]
@@ -45,7 +45,7 @@ impl Audit for Services {
                 since: Position(request.since_position),
             })
         })?;
-        let page = Page::new(Some(request.since_number), request.limit);
+        let page = PageRequest::new(Some(request.since_number), request.limit);
         let audit = self
             .operations
             .audit(&call, &filter, page, request.newest)?;

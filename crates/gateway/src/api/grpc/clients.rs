@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use evermint_core::client::{Binding, Client, Identity, Login, limit};
+use evermint_core::client::{Client, ClientAuthMethod, ClientBinding, IdentityRule, limit};
 use evermint_core::id::{CredentialKey, Name};
-use evermint_core::network::Network;
+use evermint_core::network::IpNetwork;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
@@ -14,9 +14,9 @@ use evermint_proto::v1::create_client_request::Login as NewLogin;
 use tonic::{Request, Response, Status};
 
 use super::{Services, named, open, page};
-use crate::auth::jwks::Key;
+use crate::auth::jwks::PublicKey;
 use crate::operations::clients::{ClientWithSecret, NewClient};
-use crate::operations::page::Page;
+use crate::operations::page::PageRequest;
 use crate::validate::{RequestValidator, entry};
 
 #[tonic::async_trait]
@@ -78,7 +78,7 @@ impl Clients for Services {
         let workspace = fields.workspace_or_all(&request.workspace, request.all_workspaces);
         let after = page::decode(&mut fields, &request.page_token);
         let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = Page::new(after, request.page_size);
+        let page = PageRequest::new(after, request.page_size);
         let list = self
             .operations
             .list::<Client>(&call, workspace.as_ref(), page)?;
@@ -153,7 +153,7 @@ fn credentials(
     given.iter().enumerate().filter_map(decode).collect()
 }
 
-fn networks(fields: &mut RequestValidator, given: &[String]) -> Vec<Network> {
+fn networks(fields: &mut RequestValidator, given: &[String]) -> Vec<IpNetwork> {
     fields.count("networks", given.len(), limit::NETWORKS);
     let networks = given.iter().enumerate();
     networks
@@ -161,7 +161,7 @@ fn networks(fields: &mut RequestValidator, given: &[String]) -> Vec<Network> {
         .collect()
 }
 
-fn login(fields: &mut RequestValidator, given: NewLogin) -> Login {
+fn login(fields: &mut RequestValidator, given: NewLogin) -> ClientAuthMethod {
     match given {
         NewLogin::PublicKey(v1::PublicKeyLogin { keys, audience }) => {
             fields.count("public_key.keys", keys.len(), limit::PUBLIC_KEYS);
@@ -169,7 +169,7 @@ fn login(fields: &mut RequestValidator, given: NewLogin) -> Login {
                 fields.problem("public_key.keys", "must contain a key");
             }
             for (i, key) in keys.iter().enumerate() {
-                if key.len() > limit::PUBLIC_KEY || Key::from_pem(key).is_none() {
+                if key.len() > limit::PUBLIC_KEY || PublicKey::from_pem(key).is_none() {
                     fields.problem(
                         format!("public_key.keys[{i}]"),
                         "must be an RSA, ECDSA or Ed25519 key in PEM (BEGIN PUBLIC KEY)",
@@ -179,7 +179,7 @@ fn login(fields: &mut RequestValidator, given: NewLogin) -> Login {
             if !audience.is_empty() {
                 fields.text("public_key.audience", &audience, limit::TEXT);
             }
-            Login::PublicKeys {
+            ClientAuthMethod::PublicKeys {
                 keys,
                 audience: (!audience.is_empty()).then_some(audience),
             }
@@ -193,14 +193,14 @@ fn login(fields: &mut RequestValidator, given: NewLogin) -> Login {
                     "must begin with uri:, dns:, email:, cn:, ou: or o:",
                 );
             }
-            Login::Certificate(name)
+            ClientAuthMethod::Certificate(name)
         }
-        NewLogin::Identity(given) => Login::Identity(identity(fields, given)),
+        NewLogin::Identity(given) => ClientAuthMethod::Identity(identity(fields, given)),
     }
 }
 
 /// Decodes the identity tokens that a client or a sandbox may use.
-pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) -> Identity {
+pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) -> IdentityRule {
     let v1::IdentityLogin {
         issuer,
         audience,
@@ -222,14 +222,14 @@ pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) 
             fields.problem(field, "may have one '*', at the end of a text");
         }
     }
-    Identity {
+    IdentityRule {
         issuer,
         audience,
         claims,
     }
 }
 
-pub(super) fn encode_identity(identity: &Identity) -> v1::IdentityLogin {
+pub(super) fn encode_identity(identity: &IdentityRule) -> v1::IdentityLogin {
     v1::IdentityLogin {
         issuer: identity.issuer.clone(),
         audience: identity.audience.clone(),
@@ -239,7 +239,7 @@ pub(super) fn encode_identity(identity: &Identity) -> v1::IdentityLogin {
 
 fn encode(state: &State, client: &Client, now: UnixMs) -> v1::Client {
     let config = &client.config;
-    let credential = |binding: &Binding| {
+    let credential = |binding: &ClientBinding| {
         let provider = &state.providers.get(&binding.provider)?.name;
         Some(match &binding.key {
             Some(key) => format!("{provider}/{key}"),
@@ -247,20 +247,22 @@ fn encode(state: &State, client: &Client, now: UnixMs) -> v1::Client {
         })
     };
     let login = match &config.login {
-        Login::Secrets(secrets) => {
+        ClientAuthMethod::Secrets(secrets) => {
             let valid = secrets.iter().filter(|s| s.is_valid(now)).count();
             client::Login::Secret(v1::SecretLogin {
                 secrets: u32::try_from(valid).unwrap_or(u32::MAX),
             })
         }
-        Login::PublicKeys { keys, audience } => client::Login::PublicKey(v1::PublicKeyLogin {
-            keys: keys.clone(),
-            audience: audience.clone().unwrap_or_default(),
-        }),
-        Login::Certificate(name) => {
+        ClientAuthMethod::PublicKeys { keys, audience } => {
+            client::Login::PublicKey(v1::PublicKeyLogin {
+                keys: keys.clone(),
+                audience: audience.clone().unwrap_or_default(),
+            })
+        }
+        ClientAuthMethod::Certificate(name) => {
             client::Login::Certificate(v1::CertificateLogin { name: name.clone() })
         }
-        Login::Identity(identity) => client::Login::Identity(encode_identity(identity)),
+        ClientAuthMethod::Identity(identity) => client::Login::Identity(encode_identity(identity)),
     };
     v1::Client {
         id: client.id.to_string(),

@@ -7,7 +7,7 @@ use evermint_core::id::ReplicaId;
 use evermint_core::time::millis;
 use evermint_proto::v1;
 use evermint_proto::v1::cluster_server::Cluster;
-use evermint_protocol::voters::{Health, why_standby};
+use evermint_protocol::voters::{VoterHealth, why_standby};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -180,8 +180,8 @@ fn encode_status(status: &ClusterStatus) -> v1::GetClusterStatusResponse {
     }
 }
 
-fn standby_reason(voters: usize, health: Option<Health>) -> String {
-    why_standby(voters, health.unwrap_or(Health::Silent)).to_owned()
+fn standby_reason(voters: usize, health: Option<VoterHealth>) -> String {
+    why_standby(voters, health.unwrap_or(VoterHealth::Silent)).to_owned()
 }
 
 fn count(n: usize) -> u64 {

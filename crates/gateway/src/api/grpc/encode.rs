@@ -14,11 +14,11 @@ use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
-use evermint_protocol::voters::Health;
+use evermint_protocol::voters::VoterHealth;
 
 use super::clients::encode_identity;
 use crate::bundle::encode::verdict;
-use crate::ports::Role;
+use crate::ports::MemberRole;
 
 fn reason(reason: Reason) -> v1::Reason {
     match reason {
@@ -32,23 +32,23 @@ fn reason(reason: Reason) -> v1::Reason {
     }
 }
 
-pub(crate) fn role(role: Role) -> v1::Role {
+pub(crate) fn role(role: MemberRole) -> v1::Role {
     match role {
-        Role::Leader => v1::Role::Leader,
-        Role::Follower => v1::Role::Follower,
-        Role::Candidate => v1::Role::Candidate,
-        Role::Learner => v1::Role::Learner,
-        Role::Down => v1::Role::Down,
+        MemberRole::Leader => v1::Role::Leader,
+        MemberRole::Follower => v1::Role::Follower,
+        MemberRole::Candidate => v1::Role::Candidate,
+        MemberRole::Learner => v1::Role::Learner,
+        MemberRole::Down => v1::Role::Down,
     }
 }
 
-pub(crate) fn health(health: Option<Health>) -> v1::Health {
+pub(crate) fn health(health: Option<VoterHealth>) -> v1::Health {
     match health {
         None => v1::Health::Unspecified,
-        Some(Health::Stable) => v1::Health::Stable,
-        Some(Health::Settling) => v1::Health::Settling,
-        Some(Health::Silent) => v1::Health::Silent,
-        Some(Health::Lost) => v1::Health::Lost,
+        Some(VoterHealth::Stable) => v1::Health::Stable,
+        Some(VoterHealth::Settling) => v1::Health::Settling,
+        Some(VoterHealth::Silent) => v1::Health::Silent,
+        Some(VoterHealth::Lost) => v1::Health::Lost,
     }
 }
 

@@ -7,7 +7,7 @@ use evermint_proto::v1::inference_server::Inference;
 use tonic::{Request, Response, Status};
 
 use super::{Services, encode, open};
-use crate::operations::page::Page;
+use crate::operations::page::PageRequest;
 use crate::operations::routes::NewRoute;
 use crate::validate::RequestValidator;
 
@@ -82,7 +82,7 @@ impl Inference for Services {
         let workspace = fields.workspace(&request.workspace);
         let after = fields.optional::<Name>("page_token", &request.page_token);
         let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = Page::new(after, request.page_size);
+        let page = PageRequest::new(after, request.page_size);
         let list = self.operations.routes(&call, &workspace, page)?;
         let routes = list.items.iter();
         Ok(Response::new(v1::ListRoutesResponse {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use evermint_core::admission::sha256;
-use evermint_core::audit::Digest;
+use evermint_core::audit::AuditDigest;
 use evermint_core::id::ReplicaId;
 use evermint_core::keys;
 use evermint_core::signing::{OVERLAP, SigningKey};
@@ -86,7 +86,7 @@ fn encode_status(status: KeyStatus) -> v1::GetKeyStatusResponse {
         keks: status.keks.into_iter().map(encode_kek).collect(),
         signing_keys: signing_keys(state),
         authority: state.authority.as_ref().map(|authority| v1::Authority {
-            fingerprint: Digest(sha256(&authority.certificate)).to_string(),
+            fingerprint: AuditDigest(sha256(&authority.certificate)).to_string(),
             since_ms: state.date(authority.since).0,
             waits_for: status.authority_waits_for.unwrap_or_default(),
         }),

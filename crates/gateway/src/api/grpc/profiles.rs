@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use evermint_core::id::ProfileId;
-use evermint_core::profile::catalog::Found;
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::{Scope, limit};
 use evermint_profiles::{Severity, write};
 use evermint_proto::v1;
@@ -80,7 +80,7 @@ impl Profiles for Services {
                 profiles: written
                     .result
                     .into_iter()
-                    .map(|custom| encode(&Found::Custom(custom)))
+                    .map(|custom| encode(&CatalogEntry::Custom(custom)))
                     .collect(),
                 position: written.position.0,
             },
@@ -108,7 +108,9 @@ impl Profiles for Services {
             Some(written) => v1::UpdateProfileResponse {
                 updated: true,
                 findings,
-                profile: written.result.map(|custom| encode(&Found::Custom(custom))),
+                profile: written
+                    .result
+                    .map(|custom| encode(&CatalogEntry::Custom(custom))),
                 position: written.position.0,
             },
         }))
@@ -191,11 +193,11 @@ fn encode_finding(found: ProfileFinding) -> v1::ProfileFinding {
     }
 }
 
-fn encode(found: &Found) -> v1::Profile {
+fn encode(found: &CatalogEntry) -> v1::Profile {
     let profile = found.profile();
     let source = match found {
-        Found::Builtin(_) => v1::ProfileSource::BuiltIn,
-        Found::Custom(custom) => match custom.scope {
+        CatalogEntry::Builtin(_) => v1::ProfileSource::BuiltIn,
+        CatalogEntry::Custom(custom) => match custom.scope {
             Scope::Platform => v1::ProfileSource::Platform,
             Scope::Workspace(_) => v1::ProfileSource::Workspace,
         },
@@ -216,8 +218,8 @@ fn encode(found: &Found) -> v1::Profile {
         shadowed: false,
         yaml: write(profile),
         tested: match found {
-            Found::Builtin(_) => profile.annotations.get("tested").cloned(),
-            Found::Custom(_) => None,
+            CatalogEntry::Builtin(_) => profile.annotations.get("tested").cloned(),
+            CatalogEntry::Custom(_) => None,
         }
         .unwrap_or_default(),
     }

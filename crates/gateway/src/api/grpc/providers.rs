@@ -13,9 +13,9 @@ use tonic::{Request, Response, Status};
 use super::refreshes::refresh_request;
 use super::{Services, encode, named, open, page};
 use crate::operations::Written;
-use crate::operations::page::Page;
+use crate::operations::page::PageRequest;
 use crate::operations::registration::{
-    GivenValue, NewProvider, Options, ProviderChanges, Registered,
+    NewProvider, PlainValue, ProviderChanges, Registered, RegistrationOptions,
 };
 use crate::validate::{RequestValidator, entry};
 
@@ -40,7 +40,7 @@ impl Providers for Services {
                 config: request.config,
                 credentials,
                 refresh,
-                options: Options {
+                options: RegistrationOptions {
                     allow_long_lived: request.allow_long_lived,
                     skip_check: request.skip_check,
                 },
@@ -87,7 +87,7 @@ impl Providers for Services {
         let workspace = fields.workspace_or_all(&request.workspace, request.all_workspaces);
         let after = page::decode(&mut fields, &request.page_token);
         let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = Page::new(after, request.page_size);
+        let page = PageRequest::new(after, request.page_size);
         let list = self
             .operations
             .list::<Provider>(&call, workspace.as_ref(), page)?;
@@ -120,7 +120,7 @@ impl Providers for Services {
             delete_config: request.delete_config,
             delete_credentials: deleted.into_iter().collect(),
             expires_at: ends(&mut fields, &request.expires_at_ms),
-            options: Options {
+            options: RegistrationOptions {
                 allow_long_lived: request.allow_long_lived,
                 skip_check: request.skip_check,
             },
@@ -175,9 +175,9 @@ impl Services {
 fn values(
     fields: &mut RequestValidator,
     credentials: BTreeMap<String, v1::StaticCredential>,
-) -> BTreeMap<String, GivenValue> {
+) -> BTreeMap<String, PlainValue> {
     fields.count("credentials", credentials.len(), limit::CREDENTIALS);
-    let value = |credential: v1::StaticCredential| GivenValue {
+    let value = |credential: v1::StaticCredential| PlainValue {
         secret: Secret::from(credential.value),
         expires_at: expiry(credential.expires_at_ms.unwrap_or(0)),
     };

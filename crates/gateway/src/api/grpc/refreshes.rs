@@ -18,9 +18,9 @@ use tonic::{Request, Response, Status};
 use super::providers::expiry;
 use super::{Services, encode, open};
 use crate::error::Error;
-use crate::operations::dry_run::{DryRun, Outcome, Step};
+use crate::operations::dry_run::{DryRun, DryRunOutcome, DryRunStep};
 use crate::operations::refresh_config::RefreshRequest;
-use crate::operations::refreshes::{RotateRequest, Rotation};
+use crate::operations::refreshes::{RotateRequest, RotationOutcome};
 use crate::validate::{RequestValidator, entry};
 
 /// Most scopes of a refresh.
@@ -106,9 +106,9 @@ impl Refreshes for Services {
         let now = self.operations.replica.now();
         Ok(Response::new(v1::RotateCredentialResponse {
             outcome: match rotated.rotation {
-                Rotation::Minted => rotate_credential_response::Outcome::Minted,
-                Rotation::Failed => rotate_credential_response::Outcome::Failed,
-                Rotation::Due => rotate_credential_response::Outcome::Due,
+                RotationOutcome::Minted => rotate_credential_response::Outcome::Minted,
+                RotationOutcome::Failed => rotate_credential_response::Outcome::Failed,
+                RotationOutcome::Due => rotate_credential_response::Outcome::Due,
             }
             .into(),
             status: credential.and_then(|c| encode::refresh(&rotated.state, c, now)),
@@ -207,12 +207,12 @@ impl Refreshes for Services {
 }
 
 fn dry_run(run: DryRun) -> v1::TestCredentialResponse {
-    let step = |step: Step| v1::TestStep {
+    let step = |step: DryRunStep| v1::TestStep {
         name: step.name.to_owned(),
         outcome: match step.outcome {
-            Outcome::Passed => test_step::Outcome::Passed,
-            Outcome::Failed => test_step::Outcome::Failed,
-            Outcome::Skipped => test_step::Outcome::Skipped,
+            DryRunOutcome::Passed => test_step::Outcome::Passed,
+            DryRunOutcome::Failed => test_step::Outcome::Failed,
+            DryRunOutcome::Skipped => test_step::Outcome::Skipped,
         }
         .into(),
         detail: step.detail,

@@ -9,7 +9,7 @@ use tonic::{Request, Response, Status};
 use super::clients::identity;
 use super::{Services, encode, named, open, page};
 use crate::error::Error;
-use crate::operations::page::Page;
+use crate::operations::page::PageRequest;
 use crate::validate::RequestValidator;
 
 #[tonic::async_trait]
@@ -65,7 +65,7 @@ impl Sandboxes for Services {
         let workspace = fields.workspace_or_all(&request.workspace, request.all_workspaces);
         let after = page::decode(&mut fields, &request.page_token);
         let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = Page::new(after, request.page_size);
+        let page = PageRequest::new(after, request.page_size);
         let list = self
             .operations
             .list::<Sandbox>(&call, workspace.as_ref(), page)?;

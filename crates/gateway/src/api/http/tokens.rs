@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::response;
 use crate::auth::caller::Caller;
-use crate::auth::policy::{self, Method, Place, Who};
+use crate::auth::policy::{self, AllowedCallers, Method, RoleScope};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::live_tokens::{Known, LiveToken, TokenName};
@@ -26,9 +26,9 @@ use crate::validate::RequestValidator;
 /// The policy for operators and sandboxes.
 const READ: Method = Method {
     path: "GET /v1/token",
-    who: Who::SandboxOr(Role::Editor),
+    who: AllowedCallers::SandboxOr(Role::Editor),
     scope: "sandbox:write",
-    place: Place::Workspace,
+    place: RoleScope::Workspace,
 };
 
 /// Longest time that a request waits for another token.

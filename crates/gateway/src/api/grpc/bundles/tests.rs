@@ -30,7 +30,7 @@ use crate::auth::roles::{Role, Roles};
 use crate::bundle::encode;
 use crate::limits::bounds::Bounds;
 use crate::operations::Operations;
-use crate::replica_state::{Limits, ReplicaState};
+use crate::replica_state::{ReadLimits, ReplicaState};
 use crate::testing::FakeCluster;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -170,7 +170,7 @@ struct Read {
 fn gateway(cluster: &FakeCluster) -> Services {
     let ports = cluster.ports();
     let shutdown = CancellationToken::new();
-    let replica = ReplicaState::new(Arc::clone(&ports.view), Limits::default());
+    let replica = ReplicaState::new(Arc::clone(&ports.view), ReadLimits::default());
     let operations = Operations::new(ports, Arc::new(replica), Bounds::default(), shutdown);
     let operations = Arc::new(operations);
     let follower = Arc::clone(&operations);
@@ -586,7 +586,7 @@ async fn a_watcher_that_resumes_is_sent_only_what_it_does_not_hold() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_watcher_hears_a_heartbeat_when_nothing_changes() {
+async fn a_watcher_receives_a_heartbeat_when_nothing_changes() {
     let bench = Bench::new();
     let mut stream = bench.watch(v1::WatchBundleRequest::default()).await;
     next_bundle(&mut stream).await;
@@ -775,9 +775,9 @@ async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
         }))
     };
     // Between two heartbeats.
-    let life = Duration::from_millis(100_700);
+    let lifetime = Duration::from_millis(100_700);
     for method in [AuthMethod::Oidc, AuthMethod::Certificate] {
-        let end = bench.cluster.now() + life;
+        let end = bench.cluster.now() + lifetime;
         let message = v1::WatchBundleRequest {
             sandbox: "box".to_owned(),
             ..Default::default()
@@ -845,7 +845,7 @@ fn early(bench: &Bench) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_token_is_minted_anew_once_and_not_for_whoever_asks() {
+async fn a_refused_token_is_minted_anew_once_and_not_for_each_caller() {
     use v1::report_token_response::Outcome;
     let bench = Bench::new();
     bench.mint("t1", HOUR);

@@ -17,7 +17,7 @@ use crate::net::Network;
 
 /// How a proxy treats connections.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Way {
+pub enum ProxyMode {
     /// Forwards at once.
     #[default]
     Open,
@@ -34,20 +34,20 @@ pub enum Way {
 
 /// The proxies in front of one issuer; closed when dropped.
 #[derive(Debug)]
-pub struct Doors {
+pub struct IssuerProxies {
     port: u16,
-    doors: Vec<Arc<Door>>,
-    _porters: JoinSet<()>,
+    issuer_proxies: Vec<Arc<IssuerProxy>>,
+    _tasks: JoinSet<()>,
 }
 
 /// The proxy of one place.
 #[derive(Debug)]
-pub struct Door {
-    way: watch::Sender<Way>,
+pub struct IssuerProxy {
+    way: watch::Sender<ProxyMode>,
     turned_away: AtomicU64,
 }
 
-impl Doors {
+impl IssuerProxies {
     /// Starts a proxy to `upstream` at every place. Without namespaces, all places share one.
     ///
     /// # Errors
@@ -64,8 +64,8 @@ impl Doors {
             }
             Network::Proxies(_) => listeners.push(bind(0)),
         }
-        let mut porters = JoinSet::new();
-        let mut doors = Vec::new();
+        let mut tasks = JoinSet::new();
+        let mut issuer_proxies = Vec::new();
         let mut port = 0;
         for listener in listeners {
             let listener = listener.map_err(|e| format!("an issuer proxy: {e}"))?;
@@ -76,17 +76,17 @@ impl Doors {
             };
             let (listener, at) = listen().map_err(|e| format!("an issuer proxy: {e}"))?;
             port = at;
-            let door = Arc::new(Door {
-                way: watch::channel(Way::Open).0,
+            let issuer_proxy = Arc::new(IssuerProxy {
+                way: watch::channel(ProxyMode::Open).0,
                 turned_away: AtomicU64::new(0),
             });
-            porters.spawn(serve(listener, upstream, Arc::clone(&door)));
-            doors.push(door);
+            tasks.spawn(serve(listener, upstream, Arc::clone(&issuer_proxy)));
+            issuer_proxies.push(issuer_proxy);
         }
         Ok(Self {
             port,
-            doors,
-            _porters: porters,
+            issuer_proxies,
+            _tasks: tasks,
         })
     }
 
@@ -96,14 +96,14 @@ impl Doors {
     }
 
     /// The proxy of a place.
-    pub fn at(&self, place: Place) -> &Door {
-        &self.doors[place % self.doors.len()]
+    pub fn at(&self, place: Place) -> &IssuerProxy {
+        &self.issuer_proxies[place % self.issuer_proxies.len()]
     }
 }
 
-impl Door {
+impl IssuerProxy {
     /// Sets how connections are treated.
-    pub fn set(&self, way: Way) {
+    pub fn set(&self, way: ProxyMode) {
         self.way.send_replace(way);
     }
 
@@ -113,37 +113,37 @@ impl Door {
     }
 }
 
-async fn serve(listener: TcpListener, upstream: SocketAddr, door: Arc<Door>) {
+async fn serve(listener: TcpListener, upstream: SocketAddr, issuer_proxy: Arc<IssuerProxy>) {
     let mut inside = JoinSet::new();
-    let mut way = door.way.subscribe();
+    let mut way = issuer_proxy.way.subscribe();
     loop {
         // Connections that were accepted before the port closes go on.
         let accepted = tokio::select! {
             biased;
             accepted = listener.accept() => accepted,
-            _ = way.wait_for(|way| *way == Way::Closed) => break,
+            _ = way.wait_for(|way| *way == ProxyMode::Closed) => break,
         };
         let Ok((guest, _)) = accepted else {
             break;
         };
-        inside.spawn(pass(guest, upstream, Arc::clone(&door)));
+        inside.spawn(pass(guest, upstream, Arc::clone(&issuer_proxy)));
         while inside.try_join_next().is_some() {}
     }
     drop(listener);
     inside.join_all().await;
 }
 
-async fn pass(guest: TcpStream, upstream: SocketAddr, door: Arc<Door>) {
-    let mut way = door.way.subscribe();
+async fn pass(guest: TcpStream, upstream: SocketAddr, issuer_proxy: Arc<IssuerProxy>) {
+    let mut way = issuer_proxy.way.subscribe();
     let now = *way.borrow_and_update();
-    if now != Way::Open {
-        door.turned_away.fetch_add(1, Ordering::Relaxed);
+    if now != ProxyMode::Open {
+        issuer_proxy.turned_away.fetch_add(1, Ordering::Relaxed);
     }
     let delay = match now {
-        Way::Open | Way::Closed => Duration::ZERO,
-        Way::Slow(delay) => delay,
-        Way::Shut => return,
-        Way::Silent => {
+        ProxyMode::Open | ProxyMode::Closed => Duration::ZERO,
+        ProxyMode::Slow(delay) => delay,
+        ProxyMode::Shut => return,
+        ProxyMode::Silent => {
             // Blocks until the mode changes; the client may disconnect before.
             let mut guest = guest;
             let mut byte = [0; 1024];
@@ -159,13 +159,13 @@ async fn pass(guest: TcpStream, upstream: SocketAddr, door: Arc<Door>) {
         return;
     };
     let _ = (guest.set_nodelay(true), issuer.set_nodelay(true));
-    let (mut asks, mut hears) = guest.into_split();
+    let (mut requests, mut responses) = guest.into_split();
     let (mut answers, mut listens) = issuer.into_split();
     let back = async {
         let mut bytes = vec![0; 16 << 10];
         while let Ok(n @ 1..) = answers.read(&mut bytes).await {
             sleep(delay).await;
-            if hears.write_all(&bytes[..n]).await.is_err() {
+            if responses.write_all(&bytes[..n]).await.is_err() {
                 break;
             }
         }
@@ -173,13 +173,13 @@ async fn pass(guest: TcpStream, upstream: SocketAddr, door: Arc<Door>) {
     let shut = async {
         // Connections that are open when the proxy becomes silent are closed too.
         let _ = way
-            .wait_for(|way| matches!(way, Way::Shut | Way::Silent))
+            .wait_for(|way| matches!(way, ProxyMode::Shut | ProxyMode::Silent))
             .await;
-        door.turned_away.fetch_add(1, Ordering::Relaxed);
+        issuer_proxy.turned_away.fetch_add(1, Ordering::Relaxed);
     };
     // Both directions end when either side closes the connection.
     tokio::select! {
-        _ = copy(&mut asks, &mut listens) => {}
+        _ = copy(&mut requests, &mut listens) => {}
         () = back => {}
         () = shut => {}
     }

@@ -60,7 +60,7 @@ fn importers(graph: &BTreeMap<String, BTreeSet<String>>, what: &str) -> Vec<Stri
 }
 
 #[test]
-fn each_pillar_has_one_room() {
+fn each_main_dependency_stays_in_its_crates() {
     let graph = graph();
     for (what, rooms) in [
         ("openraft", &["evermint-replica"][..]),
@@ -88,7 +88,7 @@ fn each_pillar_has_one_room() {
 }
 
 #[test]
-fn the_domain_knows_nobody_and_no_machine_knows_io() {
+fn core_imports_no_sibling_and_state_machines_do_no_io() {
     let graph = graph();
     let ours = |name: &str| -> Vec<String> {
         graph[name]
@@ -135,7 +135,7 @@ fn the_domain_knows_nobody_and_no_machine_knows_io() {
 }
 
 #[test]
-fn nobody_reaches_around_the_ports() {
+fn no_crate_bypasses_the_ports() {
     let graph = graph();
     for (who, never) in [
         (
@@ -157,7 +157,7 @@ fn nobody_reaches_around_the_ports() {
 }
 
 #[test]
-fn only_shells_have_failpoints() {
+fn only_crates_with_io_have_failpoints() {
     let rooms = [
         "evermint",
         "evermint-actors",

@@ -3,14 +3,14 @@
 /// [SplitMix64](https://prng.di.unimi.it/splitmix64.c). Implemented here, so that a seed in a commit message
 /// means the same after an update of the dependencies.
 #[derive(Clone, Debug)]
-pub struct Dice(u64);
+pub struct SeededRng(u64);
 
-impl Dice {
+impl SeededRng {
     /// Creates a generator for `seed`. Each `stream` has independent numbers.
     pub fn new(seed: u64, stream: u64) -> Self {
-        let mut dice = Self(seed ^ stream.wrapping_mul(0xd134_2543_de82_ef95));
-        dice.roll();
-        dice
+        let mut rng = Self(seed ^ stream.wrapping_mul(0xd134_2543_de82_ef95));
+        rng.roll();
+        rng
     }
 
     /// Returns any number.

@@ -10,9 +10,9 @@ use rand::{Rng, SeedableRng};
 
 /// Random number generator for one purpose.
 #[derive(Debug)]
-pub struct Dice(StdRng);
+pub struct SeededRng(StdRng);
 
-impl Dice {
+impl SeededRng {
     /// Creates the generator for `purpose` in the run of `seed`.
     pub fn new(seed: u64, purpose: &str) -> Self {
         let seed = xxhash_rust::xxh3::xxh3_64_with_seed(purpose.as_bytes(), seed);
@@ -50,10 +50,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn dice_follow_from_seed_and_purpose_and_from_nothing_else() {
+    fn random_numbers_follow_from_seed_and_purpose_and_from_nothing_else() {
         let rolls = |seed, purpose| {
-            let mut dice = Dice::new(seed, purpose);
-            [(); 8].map(|()| dice.number(0..1_000_000))
+            let mut rng = SeededRng::new(seed, purpose);
+            [(); 8].map(|()| rng.number(0..1_000_000))
         };
         assert_eq!(rolls(7, "network"), rolls(7, "network"));
         assert_ne!(rolls(7, "network"), rolls(8, "network"));
