@@ -1,6 +1,5 @@
 //! Connects to upstreams, directly or through an HTTP proxy.
 
-use std::error::Error;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tower_service::Service;
 
-type BoxError = Box<dyn Error + Send + Sync>;
+use crate::body::BoxError;
 
 /// Opens TCP connections. Those for https go through the proxy of their host, if there is one.
 #[derive(Clone, Debug)]

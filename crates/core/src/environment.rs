@@ -90,7 +90,7 @@ pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
 }
 
 /// Whether a variable name is reserved because it looks like a revision or a handle in a placeholder.
-fn is_reserved(key: &str) -> bool {
+pub fn is_reserved(key: &str) -> bool {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
     let is_hex = |text: &str| text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     let Some((first, _)) = key.split_once('_').filter(|(_, rest)| !rest.is_empty()) else {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use evermint_core::environment::is_reserved;
 use evermint_core::profile::template::{Piece, pieces};
 use evermint_core::profile::{
     Api, Auth, Format, Profile, ProfileCredential, RefreshSpec, TokenUrl, limit,
@@ -494,20 +495,6 @@ pub fn refresh_specs(profile: &Profile) -> impl Iterator<Item = (String, &Refres
             (path, spec)
         })
     })
-}
-
-/// Whether a variable name has the form of an OpenShell placeholder.
-fn is_reserved(key: &str) -> bool {
-    let Some((head, rest)) = key.split_once('_') else {
-        return false;
-    };
-    let is_revision = head
-        .strip_prefix('v')
-        .is_some_and(|n| !n.is_empty() && n.chars().all(|c| c.is_ascii_digit()));
-    let is_handle = head
-        .strip_prefix('s')
-        .is_some_and(|n| n.len() == 64 && n.chars().all(|c| matches!(c, '0'..='9' | 'a'..='f')));
-    !rest.is_empty() && (is_revision || is_handle)
 }
 
 /// Whether the text is a token according to [RFC 9110 §5.6.2](https://www.rfc-editor.org/rfc/rfc9110#section-5.6.2).

@@ -6,10 +6,10 @@ use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
-use aws_lc_rs::digest::{SHA256, digest};
 use axum::http::HeaderValue;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use evermint_core::admission::sha256;
 use evermint_core::secret::Secret;
 use evermint_tls::network;
 use tonic::Code;
@@ -267,12 +267,6 @@ impl Authenticator {
         checked?;
         Ok(Caller::Sandbox(claims))
     }
-}
-
-fn sha256(bytes: &[u8]) -> [u8; 32] {
-    let mut out = [0; 32];
-    out.copy_from_slice(digest(&SHA256, bytes).as_ref());
-    out
 }
 
 #[cfg(test)]
