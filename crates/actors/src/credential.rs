@@ -46,21 +46,22 @@ enum Turn {
 
 impl Actor for CredentialActor {
     type Msg = CredentialMsg;
-    type State = CredentialState;
+    // ractor reserves space for several copies of the state in the task of each actor.
+    type State = Box<CredentialState>;
     type Arguments = (Arc<AppState>, CredentialId);
 
     async fn pre_start(
         &self,
         myself: ActorRef<CredentialMsg>,
         (app, id): Self::Arguments,
-    ) -> Result<CredentialState, ActorProcessingErr> {
+    ) -> Result<Self::State, ActorProcessingErr> {
         // Wait until a failed predecessor has closed its connection and finished its journal write.
         let guard = app.mint_locks.lock(&id).await;
         let journal = app.journal.entry(&id);
         drop(guard);
         let owner = Owner::new(id.clone(), app.me, journal);
         myself.cast(Event::Changed)?;
-        Ok(CredentialState {
+        Ok(Box::new(CredentialState {
             app,
             id,
             owner,
@@ -68,14 +69,14 @@ impl Actor for CredentialActor {
             abort: None,
             turn: Turn::None,
             tasks: JoinSet::new(),
-        })
+        }))
     }
 
     async fn handle(
         &self,
         myself: ActorRef<CredentialMsg>,
         event: Event,
-        state: &mut CredentialState,
+        state: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         state.step(&myself, event);
         Ok(())

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::SHA256;
 use serde::{Deserialize, Serialize};
 
 use crate::credential::Reason;
@@ -285,17 +285,17 @@ fn word(reason: Reason) -> &'static str {
 /// fields sorted by name. Each field consists of name and value, both preceded by their length in bytes
 /// (8 bytes, big-endian).
 pub fn digest<N: AsRef<str>, V: AsRef<str>>(previous: &Digest, fields: &BTreeMap<N, V>) -> Digest {
-    let mut context = Context::new(&SHA256);
-    context.update(PREFIX);
-    context.update(&previous.0);
+    let mut bytes = Vec::with_capacity(512);
+    bytes.extend_from_slice(PREFIX);
+    bytes.extend_from_slice(&previous.0);
     for (name, value) in fields {
         for text in [name.as_ref(), value.as_ref()] {
-            context.update(&(text.len() as u64).to_be_bytes());
-            context.update(text.as_bytes());
+            bytes.extend_from_slice(&(text.len() as u64).to_be_bytes());
+            bytes.extend_from_slice(text.as_bytes());
         }
     }
     let mut out = [0; 32];
-    out.copy_from_slice(context.finish().as_ref());
+    out.copy_from_slice(aws_lc_rs::digest::digest(&SHA256, &bytes).as_ref());
     Digest(out)
 }
 

@@ -2,8 +2,9 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 /// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,9 +36,15 @@ pub enum NameError {
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident, max $max:expr, first $first:expr, rest $rest:expr, $allowed:expr $(, except $forbidden:path)?) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-        #[serde(try_from = "String", into = "String")]
-        pub struct $type(String);
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+        #[serde(try_from = "String")]
+        pub struct $type(Arc<str>);
+
+        impl Serialize for $type {
+            fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.serialize_str(&self.0)
+            }
+        }
 
         impl $type {
             /// Maximum length in bytes.
@@ -66,7 +73,7 @@ macro_rules! name {
                 })?
                 match bad {
                     Some((_, found)) => Err(NameError::Character { found, allowed: $allowed }),
-                    None => Ok(Self(text)),
+                    None => Ok(Self(text.into())),
                 }
             }
 
@@ -98,7 +105,7 @@ macro_rules! name {
 
         impl From<$type> for String {
             fn from(name: $type) -> String {
-                name.0
+                name.as_str().to_owned()
             }
         }
     };
@@ -140,14 +147,14 @@ name!(
 impl Name {
     /// The smallest name, for the beginning of ranges.
     pub fn least() -> Self {
-        Self("0".to_owned())
+        Self("0".into())
     }
 }
 
 impl Workspace {
     /// The workspace of requests without one.
     pub fn default_workspace() -> Self {
-        Self("default".to_owned())
+        Self("default".into())
     }
 }
 

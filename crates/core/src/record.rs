@@ -1,7 +1,7 @@
 //! The stored format: one [`Key`] and its bytes for every object of the state.
 //!
-//! The state machine's tree, snapshots and the state hash all consist of these records. The encoding is
-//! [postcard](https://postcard.jamesmunns.com/wire-format).
+//! The state machine's tree, snapshots and the state hash all consist of these records. Keys are encoded with
+//! [postcard](https://postcard.jamesmunns.com/wire-format), values as [`encoding`](crate::encoding) describes.
 
 use serde::{Deserialize, Serialize};
 

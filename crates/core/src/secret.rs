@@ -6,16 +6,26 @@
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 /// A plaintext secret, such as a token, a client secret or a private key. Its memory is cleared on drop.
 #[derive(Clone)]
-pub struct Secret(Zeroizing<Vec<u8>>);
+pub struct Secret(Vec<u8>);
 
 impl Secret {
     /// Takes ownership of `bytes`.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Self {
-        Self(Zeroizing::new(bytes.into()))
+        Self(bytes.into())
+    }
+
+    /// Appends `bytes`, and leaves no copy in freed memory if the buffer has to grow.
+    pub fn extend(&mut self, bytes: &[u8]) {
+        let needed = self.0.len() + bytes.len();
+        if needed > self.0.capacity() {
+            let mut larger = Vec::with_capacity(2 * needed);
+            larger.extend_from_slice(&self.0);
+            *self = Self(larger);
+        }
+        self.0.extend_from_slice(bytes);
     }
 
     /// Returns the plaintext. Check every use in a review.
@@ -36,6 +46,15 @@ impl Secret {
     /// Whether the secret is empty.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+}
+
+impl Drop for Secret {
+    fn drop(&mut self) {
+        // One `memset` of the whole buffer. `Zeroizing` writes single bytes, which slows down each token request.
+        self.0.clear();
+        self.0.resize(self.0.capacity(), 0);
+        zeroize::optimization_barrier(self.0.as_slice());
     }
 }
 
@@ -69,6 +88,7 @@ pub struct Sealed {
     /// A random nonce.
     pub nonce: [u8; 12],
     /// The ciphertext followed by the authentication tag.
+    #[serde(with = "serde_bytes")]
     pub ciphertext: Vec<u8>,
 }
 

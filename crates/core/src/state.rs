@@ -392,24 +392,6 @@ impl State {
         })
     }
 
-    /// The state that consists of records by the bytes of their keys, in order: the first one is
-    /// [`Key::Meta`], which says whether this build can read the others.
-    ///
-    /// # Errors
-    /// [`BadRecord`].
-    pub fn from_stored(
-        records: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>,
-    ) -> Result<Self, BadRecord> {
-        let mut records = records.into_iter().peekable();
-        if let Some((key, value)) = records.peek()
-            && Key::from_bytes(key) == Ok(Key::Meta)
-        {
-            version::check(read::<Level>(&Key::Meta, value)?.feature_level)?;
-        }
-        let parsed = records.map(|(key, value)| Ok((Key::from_bytes(&key)?, value)));
-        Self::from_records(parsed.collect::<Result<Vec<_>, BadRecord>>()?)
-    }
-
     /// Creates a state from `records` in any order.
     ///
     /// # Errors
@@ -419,81 +401,85 @@ impl State {
     ) -> Result<Self, BadRecord> {
         let mut state = Self::default();
         for (key, bytes) in records {
-            let b = &bytes;
-            match &key {
-                Key::Meta => {
-                    version::check(read::<Level>(&key, b)?.feature_level)?;
-                    state.meta = read(&key, b)?;
-                }
-                Key::DataKey(id) => {
-                    state.data_keys.insert(*id, Arc::new(read(&key, b)?));
-                }
-                Key::Replica(id) => {
-                    state.replicas.insert(*id, Arc::new(read(&key, b)?));
-                }
-                Key::Shard(id) => {
-                    state.shards.insert(*id, Arc::new(read(&key, b)?));
-                }
-                Key::Provider(id) => {
-                    let provider: Provider = read(&key, b)?;
-                    state
-                        .provider_names
-                        .insert((provider.workspace.clone(), provider.name.clone()), *id);
-                    state.providers.insert(*id, Arc::new(provider));
-                }
-                Key::Credential(id) => {
-                    let credential: Credential = read(&key, b)?;
-                    state.tickets.update(&credential);
-                    state.credentials.insert(id.clone(), Arc::new(credential));
-                }
-                Key::Route(workspace, name) => {
-                    state
-                        .routes
-                        .insert((workspace.clone(), name.clone()), Arc::new(read(&key, b)?));
-                }
-                Key::Workspace(name) => {
-                    state
-                        .workspaces
-                        .insert(name.clone(), Arc::new(read(&key, b)?));
-                }
-                Key::Sandbox(id) => {
-                    let sandbox: Sandbox = read(&key, b)?;
-                    state
-                        .sandbox_names
-                        .insert((sandbox.workspace.clone(), sandbox.name.clone()), *id);
-                    state.sandboxes.insert(*id, Arc::new(sandbox));
-                }
-                Key::Audit(_) => state.put_audit(read(&key, b)?),
-                Key::Answer(id) => {
-                    let answer: Answer = read(&key, b)?;
-                    state.answer_order.insert(answer.position, *id);
-                    state.answers.insert(*id, Arc::new(answer));
-                }
-                Key::SigningKey(id) => {
-                    state.signing_keys.insert(*id, Arc::new(read(&key, b)?));
-                }
-                Key::Profile(scope, id) => {
-                    state
-                        .profiles
-                        .insert((scope.clone(), id.clone()), Arc::new(read(&key, b)?));
-                }
-                Key::Authority => {
-                    state.authority = Some(Arc::new(read(&key, b)?));
-                }
-                Key::JoinToken(id) => {
-                    state.join_tokens.insert(*id, Arc::new(read(&key, b)?));
-                }
-                Key::Revocation(id) => {
-                    state
-                        .revocations
-                        .insert(id.clone(), Arc::new(read(&key, b)?));
-                }
-                Key::Client(id) => {
-                    state.clients.insert(*id, Arc::new(read(&key, b)?));
-                }
-            }
+            state.load(&key, &bytes)?;
         }
         Ok(state)
+    }
+
+    /// Adds a stored record. Load [`Key::Meta`] first: it says whether this build can read the other records.
+    ///
+    /// # Errors
+    /// [`BadRecord`] if the record cannot be decoded or has another format.
+    pub fn load(&mut self, key: &Key, bytes: &[u8]) -> Result<(), BadRecord> {
+        match key {
+            Key::Meta => {
+                version::check(read::<Level>(key, bytes)?.feature_level)?;
+                self.meta = read(key, bytes)?;
+            }
+            Key::DataKey(id) => {
+                self.data_keys.insert(*id, Arc::new(read(key, bytes)?));
+            }
+            Key::Replica(id) => {
+                self.replicas.insert(*id, Arc::new(read(key, bytes)?));
+            }
+            Key::Shard(id) => {
+                self.shards.insert(*id, Arc::new(read(key, bytes)?));
+            }
+            Key::Provider(id) => {
+                let provider: Provider = read(key, bytes)?;
+                self.provider_names
+                    .insert((provider.workspace.clone(), provider.name.clone()), *id);
+                self.providers.insert(*id, Arc::new(provider));
+            }
+            Key::Credential(id) => {
+                let credential: Credential = read(key, bytes)?;
+                self.tickets.update(&credential);
+                self.credentials.insert(id.clone(), Arc::new(credential));
+            }
+            Key::Route(workspace, name) => {
+                self.routes.insert(
+                    (workspace.clone(), name.clone()),
+                    Arc::new(read(key, bytes)?),
+                );
+            }
+            Key::Workspace(name) => {
+                self.workspaces
+                    .insert(name.clone(), Arc::new(read(key, bytes)?));
+            }
+            Key::Sandbox(id) => {
+                let sandbox: Sandbox = read(key, bytes)?;
+                self.sandbox_names
+                    .insert((sandbox.workspace.clone(), sandbox.name.clone()), *id);
+                self.sandboxes.insert(*id, Arc::new(sandbox));
+            }
+            Key::Audit(_) => self.put_audit(read(key, bytes)?),
+            Key::Answer(id) => {
+                let answer: Answer = read(key, bytes)?;
+                self.answer_order.insert(answer.position, *id);
+                self.answers.insert(*id, Arc::new(answer));
+            }
+            Key::SigningKey(id) => {
+                self.signing_keys.insert(*id, Arc::new(read(key, bytes)?));
+            }
+            Key::Profile(scope, id) => {
+                self.profiles
+                    .insert((scope.clone(), id.clone()), Arc::new(read(key, bytes)?));
+            }
+            Key::Authority => {
+                self.authority = Some(Arc::new(read(key, bytes)?));
+            }
+            Key::JoinToken(id) => {
+                self.join_tokens.insert(*id, Arc::new(read(key, bytes)?));
+            }
+            Key::Revocation(id) => {
+                self.revocations
+                    .insert(id.clone(), Arc::new(read(key, bytes)?));
+            }
+            Key::Client(id) => {
+                self.clients.insert(*id, Arc::new(read(key, bytes)?));
+            }
+        }
+        Ok(())
     }
 
     /// A hash of all records. Equal states have equal hashes.

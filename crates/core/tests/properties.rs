@@ -6,7 +6,7 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use evermint_core::apply::apply;
+use evermint_core::apply::{apply, apply_all};
 use evermint_core::command::{Command, Proposal, StaticValue};
 use evermint_core::credential::Early;
 use evermint_core::id::*;
@@ -341,6 +341,17 @@ proptest! {
         replay(&log, &mut again);
         prop_assert_eq!(again.hash(), world.state.hash());
         prop_assert!(again.records().eq(world.state.records()));
+
+        // One log entry with all commands has the same result as one entry for each.
+        let proposals: Vec<_> = log.iter().map(|(proposal, _)| proposal.clone()).collect();
+        let (mut together, mut singly) = (start.clone(), start.clone());
+        let each = proposals.iter().map(|proposal| apply(&mut singly, proposal, world.now));
+        let (answers, keys): (Vec<_>, Vec<_>) = each.unzip();
+        let mut keys = keys.concat();
+        keys.sort();
+        keys.dedup();
+        prop_assert_eq!(apply_all(&mut together, &proposals, world.now), (answers, keys));
+        prop_assert_eq!(together, singly);
 
         // A snapshot at any position and the rest of the log give the same state as the full log.
         let cut = log.len() / 2;

@@ -1,4 +1,4 @@
-//! Keeps secrets in memory off the disk: no core dumps and, optionally, no swap.
+//! Chooses the allocator, and keeps secrets in memory off the disk: no core dumps and, optionally, no swap.
 
 use anyhow::{Context, Result};
 use rustix::mm::{MlockAllFlags, mlockall};
@@ -7,6 +7,10 @@ use rustix::process::{
 };
 
 use crate::exit::advised;
+
+/// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write: see `benches/README.md`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Forbids core dumps of this process and its children, and protects its memory as [`protect`] does.
 pub fn no_core_dumps() -> Result<()> {

@@ -14,16 +14,16 @@ use crate::stamp::Stamper;
 use crate::stored::EncodedBatch;
 
 /// Maximum number of proposals in one entry.
-const PROPOSALS_MAX: usize = 256;
+pub(crate) const PROPOSALS_MAX: usize = 256;
 
 /// Maximum size of an entry in bytes, unless it has only one proposal.
-const BATCH_BYTES: usize = 1024 * 1024;
+pub(crate) const BATCH_BYTES: usize = 1024 * 1024;
 
 /// Maximum length of a proposal, in bytes.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 
 /// Maximum number of waiting proposals; further callers wait before they send theirs.
-const WAITING_MAX: usize = 4_096;
+pub(crate) const WAITING_MAX: usize = 4_096;
 
 /// Maximum number of unfinished entries: while one is synced, the next one fills.
 const IN_FLIGHT_MAX: usize = 2;

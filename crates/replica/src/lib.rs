@@ -26,6 +26,7 @@ mod disk;
 mod durable;
 mod elections;
 mod error;
+mod forward;
 #[cfg(test)]
 mod fuzz;
 mod guard;

@@ -16,6 +16,7 @@ use openraft::ServerState;
 use crate::batch::Batcher;
 use crate::clock::Timekeeper;
 use crate::config::{Config, Timing};
+use crate::forward::Forwarder;
 use crate::identity::Member;
 use crate::leader_tasks::LeaderTasks;
 use crate::peer_status::{Backups, PeerStatus, Report};
@@ -35,6 +36,7 @@ pub(crate) struct Local {
     pub(crate) peers: Peers,
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) batcher: Batcher,
+    pub(crate) forwarder: Forwarder,
     pub(crate) leader_tasks: LeaderTasks,
     pub(crate) timing: Timing,
     /// The names of the key-encryption keys that this replica has.
@@ -85,6 +87,7 @@ impl Local {
             me,
             session,
             batcher: Batcher::start(raft.clone(), stamper.clone()),
+            forwarder: Forwarder::start(),
             raft,
             views,
             clock,

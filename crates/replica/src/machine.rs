@@ -9,10 +9,9 @@
 //! The batch also contains a [`Digest`] of all records, so that missing and outdated ones are noticed when
 //! the table is read.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use evermint_core::apply::apply;
+use evermint_core::apply::apply_all;
 use evermint_core::command::{Answer, Command, Refusal};
 use evermint_core::encoding::{decode, encode};
 use evermint_core::record::{BadRecord, Key};
@@ -147,7 +146,7 @@ impl Machine {
         if let (Some(log), Some(last)) = (&self.log, entries.last()) {
             log.reach(last.log_id.index).await?;
         }
-        let mut touched = BTreeSet::new();
+        let mut touched = Vec::new();
         let mut answers = Vec::new();
         for entry in entries {
             let mut given = Vec::new();
@@ -165,7 +164,9 @@ impl Machine {
                         if let Command::RaiseFeatureLevel { level } = proposal.command {
                             version::check(level)?;
                         }
-                        let (answer, keys) = apply(&mut self.state, proposal, batch.at);
+                    }
+                    let (outcomes, keys) = apply_all(&mut self.state, &batch.proposals, batch.at);
+                    for (proposal, answer) in batch.proposals.iter().zip(&outcomes) {
                         if answer.outcome == Err(Refusal::Internal) {
                             tracing::error!(
                                 position = %answer.position,
@@ -174,9 +175,9 @@ impl Machine {
                                 "a command panicked while it was applied, and changed nothing",
                             );
                         }
-                        touched.extend(keys);
-                        given.push(answer);
                     }
+                    touched.extend(keys);
+                    given = outcomes;
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
@@ -185,10 +186,11 @@ impl Machine {
             self.applied = Some(entry.log_id);
             answers.push(given);
         }
+        touched.sort();
+        touched.dedup();
         check_invariants(&self.state);
         let index = self.applied.map(|id| id.index);
-        self.views
-            .publish(&self.state, index, touched.iter().cloned().collect());
+        self.views.publish(&self.state, index, touched.clone());
         let changes = Changes {
             state: self.views.state(),
             keys: touched,
@@ -421,10 +423,14 @@ fn read(table: &Table) -> Result<(State, Seal), StoreError> {
         std::ops::Bound::Included(&start),
         std::ops::Bound::Unbounded,
     );
-    let mut all = Vec::new();
+    let mut state = State::default();
     for record in &mut records {
         let (key, value) = record?;
-        all.push((key[1..].to_vec(), value));
+        let loaded = Key::from_bytes(&key[1..]).and_then(|key| state.load(&key, &value));
+        loaded.map_err(|e| match e {
+            BadRecord::Newer(newer) => newer.into(),
+            BadRecord::Damaged(problem) => StoreError::from(damage(problem)),
+        })?;
     }
     let found = records.digest();
     if found.chunks != seal.digest.chunks {
@@ -437,10 +443,6 @@ fn read(table: &Table) -> Result<(State, Seal), StoreError> {
     if found != seal.digest {
         return Err(damage("a record is stale".to_owned()).into());
     }
-    let state = State::from_stored(all).map_err(|e| match e {
-        BadRecord::Newer(newer) => newer.into(),
-        BadRecord::Damaged(problem) => StoreError::from(damage(problem)),
-    })?;
     Ok((state, seal))
 }
 

@@ -14,6 +14,7 @@ use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::port::{Change, ProposeError, Proposer, StateView};
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::SnapshotPolicy;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -59,7 +60,7 @@ struct Inner {
     peer_address: String,
     security: Security,
     tasks: TaskTracker,
-    closed: std::sync::Mutex<Option<futures::future::BoxFuture<'static, ()>>>,
+    closed: std::sync::Mutex<Option<BoxFuture<'static, ()>>>,
     stop: CancellationToken,
     _stop_on_drop: DropGuard,
 }
@@ -76,7 +77,12 @@ impl Node {
     /// # Errors
     /// [`Error::Config`], [`Error::InUse`], [`Error::WrongKek`], [`Error::Newer`], [`Error::Damaged`] and
     /// [`Error::Io`] prevent the start.
-    pub async fn start(config: Config) -> Result<Self, Error> {
+    pub fn start(config: Config) -> BoxFuture<'static, Result<Self, Error>> {
+        // Without the box, each crate that calls this would compile the whole replica again.
+        Box::pin(Self::try_start(config))
+    }
+
+    async fn try_start(config: Config) -> Result<Self, Error> {
         config.validate()?;
         let clock = Timekeeper::new(config.clock.clone());
         let mut disk = Disk::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;

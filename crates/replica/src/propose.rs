@@ -3,19 +3,23 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, Command, Proposal, Refusal};
 use evermint_core::encoding::{decode, encode};
+use evermint_core::forwarding;
 use evermint_core::id::{Position, ReplicaId, RequestId};
 use evermint_core::port::ProposeError;
 use evermint_proto::replica::v1 as wire;
-use evermint_proto::replica::v1::propose_response::Result as Proposed;
+use evermint_proto::replica::v1::proposal_outcome::Result as Proposed;
 use evermint_proto::replica::v1::read_index_response::Result as ReadAt;
+use futures::future::join_all;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::batch::Rejection;
+use crate::batch::{PROPOSALS_MAX, Rejection};
+use crate::forward::Forwarded;
 use crate::local::Local;
 use crate::peers::was_not_sent;
 
@@ -104,26 +108,61 @@ pub(crate) async fn read_index(local: &Local) -> Result<Position, ProposeError> 
     .await
 }
 
+/// On the leader, writes the proposals that `sender` has forwarded into the log, and returns their outcomes.
+///
+/// # Errors
+/// `INVALID_ARGUMENT` if there are too many.
+pub(crate) async fn receive(
+    local: &Local,
+    sender: ReplicaId,
+    proposals: &[Bytes],
+) -> Result<Vec<wire::ProposalOutcome>, Status> {
+    if proposals.len() > PROPOSALS_MAX {
+        return Err(Status::invalid_argument("too many proposals in one call"));
+    }
+    let outcomes = proposals.iter().map(|proposal| async move {
+        let result = Some(match submit_for(local, sender, proposal).await {
+            Ok(answer) => Proposed::Answer(encode(&answer).into()),
+            Err(Rejection::NotLeader) => Proposed::NotLeader(wire::Empty {}),
+            Err(Rejection::NotTaken(problem)) => Proposed::Refused(problem),
+            Err(Rejection::Unknown(problem)) => Proposed::Unknown(problem),
+        });
+        wire::ProposalOutcome { result }
+    });
+    Ok(join_all(outcomes).await)
+}
+
+async fn submit_for(local: &Local, sender: ReplicaId, bytes: &[u8]) -> Result<Answer, Rejection> {
+    let unreadable = |_| Rejection::NotTaken("the leader cannot read the proposal".to_owned());
+    let proposal = decode(bytes).map_err(unreadable)?;
+    let proposal = forwarding::admit(&local.views.state(), sender, proposal)
+        .map_err(|e| Rejection::NotTaken(e.to_string()))?;
+    local.batcher.submit(proposal).await
+}
+
 async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Try<Answer> {
-    let mut client = match local.client(leader) {
+    let client = match local.client(leader) {
         Ok(client) => client,
         Err(problem) => return Try::No(problem),
     };
-    let proposal = encode(proposal);
-    let request = wire::ProposeRequest {
+    let forwarded = Forwarded {
+        leader,
+        client,
         envelope: local.envelope(leader),
-        proposal: proposal.into(),
+        proposal: encode(proposal).into(),
     };
-    let response = match client.propose(request).await {
-        Ok(response) => response.into_inner(),
+    let outcome = match local.forwarder.send(forwarded).await {
+        Ok(outcome) => outcome,
         Err(status) => return refused(&status),
     };
-    match response.result {
+    match outcome.result {
         Some(Proposed::Answer(answer)) => match decode(&answer) {
             Ok(answer) => Try::Done(answer),
             Err(_) => Try::Maybe("the leader's answer cannot be read".to_owned()),
         },
         Some(Proposed::NotLeader(_)) => Try::No("the leader has changed".to_owned()),
+        Some(Proposed::Refused(problem)) => Try::Never(problem),
+        Some(Proposed::Unknown(problem)) => Try::Maybe(problem),
         None => Try::Maybe("an answer without a result".to_owned()),
     }
 }

@@ -3,7 +3,6 @@
 //! Nothing waits for these writes: after a crash, the log is applied again from the last entry that was written, and a
 //! purge of the log waits for that entry. So the changes of some milliseconds are written together, each record once.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
@@ -30,7 +29,7 @@ const DIGEST_EVERY: u64 = 64;
 /// The newest state, and the records that changed since the last write.
 pub(crate) struct Changes {
     pub(crate) state: Arc<State>,
-    pub(crate) keys: BTreeSet<Key>,
+    pub(crate) keys: Vec<Key>,
     pub(crate) applied: Option<LogId<u64>>,
     pub(crate) membership: StoredMembership,
 }
@@ -94,6 +93,8 @@ impl Writer {
                 changes = changes.then(newer);
             }
             next = Instant::now() + WRITE_EVERY;
+            changes.keys.sort();
+            changes.keys.dedup();
             self.write(&changes)?;
         }
         Ok(self)

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use evermint_core::apply::{Restart, Restarted, apply, restart};
+use evermint_core::apply::{Restart, Restarted, apply_all, restart};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::Clock as _;
 use evermint_core::state::State;
@@ -104,9 +104,7 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
         if let EntryPayload::Normal(batch) = entry.payload {
             let record = format!("log entry {}", entry.log_id.index);
             let batch = batch.decode().map_err(|e| e.of(record))?;
-            for proposal in &batch.proposals {
-                apply(&mut state, proposal, batch.at);
-            }
+            apply_all(&mut state, &batch.proposals, batch.at);
         }
     }
     begin(config, state, Some(member.replica)).await

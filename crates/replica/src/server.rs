@@ -8,15 +8,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use evermint_core::admission::BadJoinToken;
-use evermint_core::command::{Command, Done, Proposal, Refusal};
-use evermint_core::encoding::{decode, encode};
-use evermint_core::forwarding;
+use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::encoding::decode;
 use evermint_core::id::{InstallationId, ReplicaId};
 use evermint_core::port::ProposeError;
 use evermint_proto::replica::v1::admission_server::{Admission, AdmissionServer};
 use evermint_proto::replica::v1::append_response::Result as Appended;
 use evermint_proto::replica::v1::install_snapshot_request::Part;
-use evermint_proto::replica::v1::propose_response::Result as Proposed;
 use evermint_proto::replica::v1::read_index_response::Result as ReadAt;
 use evermint_proto::replica::v1::replica_server::{Replica, ReplicaServer};
 use evermint_proto::replica::v1::{self as wire};
@@ -32,7 +30,6 @@ use tonic::transport::server::TcpIncoming;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 use uuid::Uuid;
 
-use crate::batch::Rejection;
 use crate::config::Config;
 use crate::heartbeat;
 use crate::identity::Member;
@@ -286,19 +283,9 @@ impl Replica for Service {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
         let local = self.0.meant(&extensions, envelope, Sent::Call)?;
-        let proposal: Proposal =
-            decode(&request.proposal).map_err(|_| unreadable(Unreadable::Damaged("a proposal")))?;
         let sender = ReplicaId(request.envelope.map_or(0, |e| e.from));
-        let proposal = forwarding::admit(&local.views.state(), sender, proposal)
-            .map_err(|e| Status::permission_denied(e.to_string()))?;
-        let result = match local.batcher.submit(proposal).await {
-            Ok(answer) => Proposed::Answer(encode(&answer).into()),
-            Err(Rejection::NotLeader) => Proposed::NotLeader(wire::Empty {}),
-            Err(Rejection::NotTaken(problem)) => return Err(Status::invalid_argument(problem)),
-            Err(Rejection::Unknown(problem)) => return Err(Status::unknown(problem)),
-        };
-        let result = Some(result);
-        Ok(Response::new(wire::ProposeResponse { result }))
+        let outcomes = propose::receive(local, sender, &request.proposals).await?;
+        Ok(Response::new(wire::ProposeResponse { outcomes }))
     }
 
     async fn beat(
@@ -585,7 +572,12 @@ async fn receive(
     let mut assembly = Assembly::default();
     loop {
         match next_part(&mut messages).await? {
-            Some(Part::Chunk(chunk)) => assembly.add(chunk).map_err(bad)?,
+            Some(Part::Chunk(chunk)) => {
+                let added =
+                    tokio::task::spawn_blocking(move || assembly.add(chunk).map(|()| assembly));
+                let added = added.await.map_err(|e| Status::internal(e.to_string()))?;
+                assembly = added.map_err(bad)?;
+            }
             Some(Part::Trailer(trailer)) => {
                 let whole = tokio::task::spawn_blocking(move || assembly.finish(trailer));
                 let whole = whole.await.map_err(|e| Status::internal(e.to_string()))?;

@@ -63,7 +63,8 @@ pub(crate) fn parts(
 /// Assembles a snapshot from its chunks.
 #[derive(Default)]
 pub(crate) struct Assembly {
-    records: Vec<(Vec<u8>, Vec<u8>)>,
+    state: State,
+    records: u64,
     bytes: usize,
 }
 
@@ -75,17 +76,19 @@ impl Assembly {
             if self.bytes > SNAPSHOT_BYTES_MAX {
                 return Err(damaged("a snapshot that is too long"));
             }
-            self.records.push((record.key.into(), record.value.into()));
+            self.state
+                .load(&Key::from_bytes(&record.key)?, &record.value)?;
+            self.records += 1;
         }
         Ok(())
     }
 
     /// Checks the trailer, and returns the snapshot.
     pub(crate) fn finish(self, trailer: wire::SnapshotTrailer) -> Result<SnapshotData, BadRecord> {
-        if self.records.len() as u64 != trailer.records {
+        if self.records != trailer.records {
             return Err(damaged("a snapshot that is incomplete"));
         }
-        let state = State::from_stored(self.records)?;
+        let state = self.state;
         if state.hash() != trailer.state_hash {
             return Err(damaged("a snapshot with another hash"));
         }

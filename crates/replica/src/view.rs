@@ -1,6 +1,5 @@
 //! Publishes the applied state: its newest version, and a stream of changes.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -165,14 +164,14 @@ impl Reader {
 struct Merged {
     state: Arc<State>,
     /// `None` for everything.
-    keys: Option<BTreeSet<Key>>,
+    keys: Option<Vec<Key>>,
 }
 
 impl Merged {
     fn new(change: Change) -> Self {
         let mut merged = Self {
             state: change.state.clone(),
-            keys: Some(BTreeSet::new()),
+            keys: Some(Vec::new()),
         };
         merged.add(change);
         merged
@@ -183,7 +182,11 @@ impl Merged {
             self.state = change.state;
         }
         match (&mut self.keys, change.touched) {
-            (Some(keys), Touched::Keys(more)) => keys.extend(more),
+            (Some(keys), Touched::Keys(more)) => {
+                keys.extend(more);
+                keys.sort();
+                keys.dedup();
+            }
             (_, Touched::Everything) => self.keys = None,
             (None, Touched::Keys(_)) => {}
         }
@@ -200,7 +203,7 @@ impl Merged {
         Change {
             state: self.state,
             touched: match self.keys {
-                Some(keys) => Touched::Keys(keys.into_iter().collect()),
+                Some(keys) => Touched::Keys(keys),
                 None => Touched::Everything,
             },
         }

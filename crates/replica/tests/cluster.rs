@@ -105,7 +105,7 @@ async fn a_peer_may_not_propose_what_is_for_the_leader_alone() {
         },
     };
     let refused = send(&cluster[place].1, &assign(1)).await.unwrap_err();
-    assert_eq!(refused.code(), Code::PermissionDenied);
+    assert!(refused.contains("leader"), "{refused}");
     // A forwarded proposal is not forwarded again by a replica that does not lead.
     let create = Proposal {
         by: None,
@@ -147,18 +147,21 @@ async fn hello(node: &Node) -> (Channel, wire::HelloResponse) {
 }
 
 /// Sends a proposal as a peer would. `None` means that the replica does not lead.
-async fn send(node: &Node, proposal: &Proposal) -> Result<Option<Answer>, tonic::Status> {
-    use wire::propose_response::Result as Proposed;
+async fn send(node: &Node, proposal: &Proposal) -> Result<Option<Answer>, String> {
+    use wire::proposal_outcome::Result as Proposed;
     let (channel, hello) = hello(node).await;
     let (cluster, replica) = (&hello.cluster, hello.replica);
     let mut client = member(&channel, &keyring(), (cluster, replica, replica));
     let request = wire::ProposeRequest {
         envelope: envelope(cluster, replica, replica),
-        proposal: encode(proposal).into(),
+        proposals: vec![encode(proposal).into()],
     };
-    match client.propose(request).await?.into_inner().result.unwrap() {
+    let mut response = client.propose(request).await.unwrap().into_inner();
+    match response.outcomes.remove(0).result.unwrap() {
         Proposed::Answer(answer) => Ok(Some(decode(&answer).unwrap())),
         Proposed::NotLeader(_) => Ok(None),
+        Proposed::Refused(problem) => Err(problem),
+        Proposed::Unknown(problem) => panic!("{problem}"),
     }
 }
 
@@ -548,4 +551,38 @@ async fn an_append_may_take_longer_than_a_heartbeat() {
     }
     let answer = nodes[0].propose(long).await.unwrap();
     assert!(answer.outcome.is_ok(), "{answer:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn proposals_that_are_forwarded_together_get_their_own_outcomes() {
+    let cluster = cluster(3).await;
+    let follower = &cluster[(leader(&cluster).await + 1) % 3].1;
+    follower.propose(create(1)).await.unwrap().outcome.unwrap();
+    let proposals = (0..90).map(|n| async move {
+        match n % 3 {
+            0 => assert!(
+                follower
+                    .propose(create(2 + n))
+                    .await
+                    .unwrap()
+                    .outcome
+                    .is_ok()
+            ),
+            1 => assert!(follower.propose(create(1)).await.unwrap().outcome.is_err()),
+            _ => {
+                // The leader refuses a caller that another replica has authenticated.
+                let by = evermint_core::audit::Origin {
+                    who: "somebody".to_owned(),
+                    from: String::new(),
+                    replica: ReplicaId(99),
+                };
+                let refused = follower.propose_for(Some(by), create(2 + n)).await;
+                assert!(
+                    matches!(refused, Err(ProposeError::Unavailable(_))),
+                    "{refused:?}"
+                );
+            }
+        }
+    });
+    futures::future::join_all(proposals).await;
 }

@@ -210,7 +210,7 @@ async fn a_certificate_for_something_else_is_no_replicas() {
     for from in [1, 99] {
         let request = wire::ProposeRequest {
             envelope: envelope(&hello.cluster, from, hello.replica),
-            proposal: encode(&add_key).into(),
+            proposals: vec![encode(&add_key).into()],
         };
         let mut without = ReplicaClient::new(wiki.clone());
         let ends = (&hello.cluster[..], from, hello.replica);

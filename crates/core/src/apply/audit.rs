@@ -1,10 +1,13 @@
 //! Adds audit records and removes old ones. The number and digest of the last removed record are kept, so the
 //! remaining chain can be verified.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Tx;
-use crate::audit::{AuditEvent, AuditRecord, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail};
+use crate::audit::{
+    AuditEvent, AuditRecord, Link, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail,
+};
 use crate::command::{Access, Done, Kind, Outcome, Refusal};
 use crate::id::SandboxId;
 use crate::record::Key;
@@ -82,6 +85,12 @@ impl Tx<'_> {
         self.drop_old(Trail::Routine);
     }
 
+    fn oldest_record(&self, trail: Trail) -> Option<&Arc<AuditRecord>> {
+        self.state
+            .audit
+            .get(self.state.audit_numbers(trail).get_min()?)
+    }
+
     /// Removes records of a part that exceed its configured number or the age.
     fn drop_old(&mut self, trail: Trail) {
         let settings = self.settings();
@@ -91,21 +100,28 @@ impl Tx<'_> {
         };
         let age = Duration::from_millis(settings.audit_max_age_ms);
         for _ in 0..DROPS_MAX {
-            let numbers = self.state.audit_numbers(trail);
-            let (count, oldest) = (numbers.len(), numbers.get_min().copied());
-            let oldest = oldest.and_then(|number| self.state.audit.get(&number).cloned());
-            let Some(oldest) = oldest else {
+            let count = self.state.audit_numbers(trail).len();
+            let Some(oldest) = self.oldest_record(trail).cloned() else {
                 return;
             };
             let is_old = oldest.at + age < self.date();
             if count <= kept as usize && !is_old {
                 return;
             }
-            match trail {
-                Trail::Security => self.state.meta.audit_anchor = oldest.link(),
-                Trail::Routine => self.state.meta.routine_anchor = oldest.link(),
-            }
             self.state.remove_audit(&oldest);
+            // The next record contains the digest, so it need not be calculated again.
+            let next = self.oldest_record(trail);
+            let anchor = next.map_or_else(
+                || oldest.link(),
+                |next| Link {
+                    number: oldest.number,
+                    digest: next.previous,
+                },
+            );
+            match trail {
+                Trail::Security => self.state.meta.audit_anchor = anchor,
+                Trail::Routine => self.state.meta.routine_anchor = anchor,
+            }
             self.touched.insert(Key::Audit(oldest.number));
         }
     }

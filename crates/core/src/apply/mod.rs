@@ -44,49 +44,88 @@ use crate::time::{Stamp, UnixMs};
 /// A command that panics is answered with [`Refusal::Internal`] and changes nothing: every replica
 /// applies the same command to the same state, now and again after each restart.
 pub fn apply(state: &mut State, proposal: &Proposal, at: UnixMs) -> (Answer, Vec<Key>) {
-    apply_by(state, proposal, at, |tx, command| tx.execute(command))
+    let (mut answers, touched) = apply_all(state, std::slice::from_ref(proposal), at);
+    (answers.pop().expect("each proposal has an answer"), touched)
 }
 
+/// Applies the proposals of one log entry, with the same result as [`apply`] for each of them.
+pub fn apply_all(state: &mut State, proposals: &[Proposal], at: UnixMs) -> (Vec<Answer>, Vec<Key>) {
+    apply_by(state, proposals, at, |tx, command| tx.execute(command))
+}
+
+/// After a clone of the state, the next change copies parts of each changed map. So the state is not saved before
+/// each command: a refused command is undone by applying the accepted ones again, each at most once.
 fn apply_by(
+    state: &mut State,
+    proposals: &[Proposal],
+    at: UnixMs,
+    execute: impl Fn(&mut Tx<'_>, &Command) -> Outcome,
+) -> (Vec<Answer>, Vec<Key>) {
+    let (mut saved, mut saved_before) = (state.clone(), 0);
+    let (mut answers, mut touched) = (Vec::with_capacity(proposals.len()), Vec::new());
+    for (n, proposal) in proposals.iter().enumerate() {
+        let (answer, keys) = try_apply(state, proposal, at, &execute).unwrap_or_else(|refusal| {
+            state.clone_from(&saved);
+            for accepted in &proposals[saved_before..n] {
+                try_apply(state, accepted, at, &execute).expect("apply is deterministic");
+            }
+            let refused = Tx::begin(state, proposal, at).finish(proposal, Err(refusal));
+            (saved, saved_before) = (state.clone(), n + 1);
+            refused
+        });
+        answers.push(answer);
+        touched.extend(keys);
+    }
+    touched.sort_unstable();
+    touched.dedup();
+    (answers, touched)
+}
+
+/// Applies one proposal. After an error, the caller has to restore the state.
+fn try_apply(
     state: &mut State,
     proposal: &Proposal,
     at: UnixMs,
-    execute: impl FnOnce(&mut Tx<'_>, &Command) -> Outcome,
-) -> (Answer, Vec<Key>) {
-    let stamp = Stamp {
-        position: Position(state.meta.position.0 + 1),
-        at: state.meta.clock.max(at),
-    };
-    state.meta.position = stamp.position;
-    state.meta.clock = stamp.at;
-    let mut tx = Tx {
-        state,
-        stamp,
-        by: proposal.by.as_ref(),
-        touched: BTreeSet::from([Key::Meta]),
-    };
+    execute: impl Fn(&mut Tx<'_>, &Command) -> Outcome,
+) -> Result<(Answer, BTreeSet<Key>), Refusal> {
+    let mut tx = Tx::begin(state, proposal, at);
     if let Some(answer) = tx.state.answers.get(&proposal.request) {
-        let answer = answer.as_ref().clone();
-        return (answer, tx.touched.into_iter().collect());
+        return Ok((answer.as_ref().clone(), tx.touched));
     }
-    let before = tx.state.clone();
-    let executed = catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command)));
-    let outcome = executed.unwrap_or_else(|_| {
-        tx.touched = BTreeSet::from([Key::Meta]);
-        Err(Refusal::Internal)
-    });
-    if outcome.is_err() && tx.touched.len() == 1 {
+    match catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command))) {
+        Err(_) => Err(Refusal::Internal),
         // No record changed, so the counters in `Meta` must not change either.
-        *tx.state = before;
+        Ok(Err(refusal)) if tx.touched.len() == 1 => Err(refusal),
+        Ok(outcome) => Ok(tx.finish(proposal, outcome)),
     }
-    let answer = Answer {
-        position: stamp.position,
-        outcome,
-    };
-    if !is_idempotent(&proposal.command) {
-        tx.remember(proposal.request, &answer);
+}
+
+impl<'a> Tx<'a> {
+    fn begin(state: &'a mut State, proposal: &'a Proposal, at: UnixMs) -> Self {
+        let stamp = Stamp {
+            position: Position(state.meta.position.0 + 1),
+            at: state.meta.clock.max(at),
+        };
+        state.meta.position = stamp.position;
+        state.meta.clock = stamp.at;
+        Self {
+            state,
+            stamp,
+            by: proposal.by.as_ref(),
+            touched: BTreeSet::from([Key::Meta]),
+        }
     }
-    (answer, tx.touched.into_iter().collect())
+
+    fn finish(mut self, proposal: &Proposal, outcome: Outcome) -> (Answer, BTreeSet<Key>) {
+        let answer = Answer {
+            position: self.stamp.position,
+            outcome,
+        };
+        if !is_idempotent(&proposal.command) {
+            self.remember(proposal.request, &answer);
+        }
+        (answer, self.touched)
+    }
 }
 
 /// Whether repeating the command is harmless, so that its answer need not be stored. The commands of the mint
@@ -474,7 +513,8 @@ mod tests {
             panic!("a defect");
         };
         let mut state = State::default();
-        let (answer, touched) = apply_by(&mut state, &proposal(1), UnixMs(7), broken);
+        let (answers, touched) = apply_by(&mut state, &[proposal(1)], UnixMs(7), broken);
+        let answer = answers[0].clone();
         assert_eq!(answer.outcome, Err(Refusal::Internal));
         assert_eq!(touched, [Key::Meta, Key::Answer(RequestId(1))]);
 
@@ -488,5 +528,20 @@ mod tests {
         assert_eq!(again, answer);
         let (next, _) = apply(&mut state, &proposal(2), UnixMs(8));
         assert_eq!(next.position, Position(3));
+    }
+
+    #[test]
+    fn a_command_that_panics_keeps_the_other_commands_of_its_entry() {
+        let sometimes = |tx: &mut Tx<'_>, _: &Command| -> Outcome {
+            tx.audit_change("half", "done");
+            assert!(!tx.stamp.position.0.is_multiple_of(3), "a defect");
+            Ok(Done::Ok)
+        };
+        let proposals: Vec<_> = (1..=7).map(proposal).collect();
+        let mut state = State::default();
+        apply_by(&mut state, &proposals, UnixMs(7), sometimes);
+        let recorded: Vec<_> = state.audit.values().map(|r| r.position.0).collect();
+        assert_eq!(recorded, [1, 2, 4, 5, 7]);
+        assert_eq!(state.answers.len(), 7);
     }
 }
