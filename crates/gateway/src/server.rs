@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::Request;
 use evermint_core::network::Network;
 use evermint_proto::v1::audit_server::AuditServer;
 use evermint_proto::v1::clients_server::ClientsServer;
@@ -18,15 +19,14 @@ use evermint_proto::v1::refreshes_server::RefreshesServer;
 use evermint_proto::v1::sandbox_tokens_server::SandboxTokensServer;
 use evermint_proto::v1::sandboxes_server::SandboxesServer;
 use evermint_tls::{ClientAuth, ConnectionLimiter, Files, Material, ServerConfigs};
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tonic::transport::server::TcpIncoming;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use crate::api::grpc::Services;
-use crate::api::http;
 use crate::auth::authenticate::{AdminToken, AuthMethods, Authenticator};
 use crate::auth::identity_token::Issuers;
 use crate::auth::login_throttle::LoginThrottle;
@@ -44,7 +44,8 @@ use crate::transport::connections;
 use crate::transport::denied_calls::DeniedCalls;
 use crate::transport::health;
 use crate::transport::http::HttpServer;
-use crate::transport::middleware::{self, Middleware};
+use crate::transport::middleware::Middleware;
+use crate::transport::routes::Routes;
 
 /// Time for running calls to finish after a shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
@@ -104,7 +105,17 @@ pub enum Error {
 ///
 /// # Errors
 /// [`Error`].
-pub async fn serve(
+pub fn serve(
+    listener: TcpListener,
+    ports: Ports,
+    config: Config,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, Result<(), Error>> {
+    // Without the box, each crate that calls this would compile the whole gateway again.
+    Box::pin(run(listener, ports, config, shutdown))
+}
+
+async fn run(
     listener: TcpListener,
     ports: Ports,
     config: Config,
@@ -146,8 +157,9 @@ pub async fn serve(
     let operations = Arc::new(operations);
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let routes = routes(&operations, &middleware, health_service)?;
-    let grpc = Routes::from(routes.clone());
-    config.local.start(grpc, Arc::clone(&middleware));
+    let local = Arc::clone(&routes);
+    let local = Router::new().fallback(move |request: Request| local.answer(request));
+    config.local.start(local.into(), Arc::clone(&middleware));
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let mut incoming = ConnectionLimiter::new(incoming, bounds.of_connections());
     if !config.balancers.is_empty() {
@@ -194,7 +206,7 @@ fn routes(
     operations: &Arc<Operations>,
     middleware: &Arc<Middleware>,
     health: HealthServer<impl Health>,
-) -> Result<Router, Error> {
+) -> Result<Arc<Routes>, Error> {
     let services = Services {
         operations: Arc::clone(operations),
     };
@@ -209,7 +221,12 @@ fn routes(
             .register_encoded_file_descriptor_set(evermint_proto::FILE_DESCRIPTOR_SET)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let routes = Routes::new(limited!(ProvidersServer))
+    let http = HttpServer {
+        middleware: Arc::clone(middleware),
+        operations: Arc::clone(operations),
+    };
+    let routes = Routes::new(http)
+        .add_service(limited!(ProvidersServer))
         .add_service(limited!(ProfilesServer))
         .add_service(limited!(RefreshesServer))
         .add_service(limited!(InferenceServer))
@@ -223,14 +240,7 @@ fn routes(
         .add_service(health)
         .add_service(reflection().build_v1()?)
         .add_service(reflection().build_v1alpha()?);
-    let http = http::router(HttpServer {
-        middleware: Arc::clone(middleware),
-        operations: Arc::clone(operations),
-    });
-    let middleware =
-        axum::middleware::from_fn_with_state(Arc::clone(middleware), middleware::handle);
-    let grpc = routes.into_axum_router().layer(middleware);
-    Ok(grpc.merge(http).with_state(()))
+    Ok(Arc::new(routes))
 }
 
 /// Reads certificate and key, and reads them again whenever the files change, until the server stops.

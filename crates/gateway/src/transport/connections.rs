@@ -2,12 +2,14 @@
 //!
 //! tonic's own server would put five more layers around each request, and need an eighth of the time of a token request.
 
+use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
+use std::sync::Arc;
 
-use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
-use futures::{Stream, StreamExt as _};
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -16,14 +18,14 @@ use hyper_util::server::graceful::GracefulShutdown;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
-use tower_service::Service as _;
 
 use crate::limits::bounds::Bounds;
+use crate::transport::routes::Routes;
 
 /// Answers the requests of all connections until `shutdown`, and then those that are running.
 pub(crate) async fn serve<C>(
     incoming: impl Stream<Item = io::Result<C>>,
-    routes: Router,
+    routes: Arc<Routes>,
     bounds: &Bounds,
     shutdown: CancellationToken,
 ) where
@@ -45,7 +47,8 @@ pub(crate) async fn serve<C>(
             let (client, routes) = (connection.connect_info(), routes.clone());
             let answer = service_fn(move |mut request: Request<Incoming>| {
                 request.extensions_mut().insert(client.clone());
-                routes.clone().call(request)
+                let answer = routes.clone().answer(request.map(Body::new));
+                answer.map(Ok::<_, Infallible>)
             });
             let connection = server.serve_connection(TokioIo::new(connection), answer);
             let connection = running.watch(connection.into_owned());

@@ -5,19 +5,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderValue, header};
-use axum::middleware::Next;
 use axum::response::Response;
 use evermint_core::audit::Origin;
+use evermint_core::time::millis;
 use http_body_util::Limited;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 use tonic::{Code, Status};
 use tracing::Instrument as _;
-use tracing::field::Empty;
 
 use crate::api::grpc::status;
-use crate::api::http::response;
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::{self, Call, Caller};
 use crate::auth::policy::{self, Method, Who};
@@ -45,46 +43,23 @@ pub(crate) struct Middleware {
     pub(crate) audit_export: Option<Arc<dyn AuditExport>>,
 }
 
-/// Handles one call.
-pub(crate) async fn handle(
-    State(middleware): State<Arc<Middleware>>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if policy::method(request.uri().path()).is_none() && !is_grpc(request.headers()) {
-        return response::not_found();
-    }
-    let span = tracing::info_span!(
-        "call",
-        { names::METHOD } = request.uri().path(),
-        { names::CODE } = Empty,
-        { names::LATENCY_MS } = Empty,
-    );
-    let started = Instant::now();
-    let inner = span.clone();
-    async move {
-        let mut response = middleware.answer(request, next).await;
-        let code = status::code(response.headers());
-        add_reason(code, response.headers_mut());
-        let latency_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        span.record(names::CODE, tracing::field::debug(code));
-        span.record(names::LATENCY_MS, latency_ms);
-        match code {
-            Code::Internal | Code::Unknown | Code::DataLoss => tracing::warn!("call failed"),
-            _ => tracing::debug!("call answered"),
-        }
-        response
-    }
-    .instrument(inner)
-    .await
-}
-
 impl Middleware {
-    async fn answer(&self, request: Request, next: Next) -> Response {
-        let path = request.uri().path().to_owned();
+    /// Checks one call, and passes it to `service` if it is allowed.
+    pub(crate) async fn handle<F>(
+        &self,
+        request: Request,
+        service: impl FnOnce(Request) -> F,
+    ) -> Response
+    where
+        F: Future<Output = Response>,
+    {
+        let method = policy::method(request.uri().path());
+        // The path of an unknown method is neither logged nor recorded.
+        let path = method.map_or("(none)", |method| method.path);
+        let started = Instant::now();
         let credentials = credentials(&request);
         let (from, replica) = (credentials.address, self.authenticator.replica.id());
-        let (call, response) = match self.identify(&path, credentials).await {
+        let (call, mut response) = match self.identify(method, credentials).await {
             Ok((method, caller)) => {
                 let call = Call {
                     caller,
@@ -92,7 +67,10 @@ impl Middleware {
                     replica,
                 };
                 let response = match self.admit(method, call.clone(), request).await {
-                    Ok(request) => next.run(request).await,
+                    Ok(request) => {
+                        let span = tracing::debug_span!("call", { names::METHOD } = path);
+                        service(request).instrument(span).await
+                    }
                     Err(error) => Status::from(error).into_http::<Body>(),
                 };
                 (Some(call), response)
@@ -105,15 +83,17 @@ impl Middleware {
             let by = call.as_ref().map_or_else(unknown, Call::origin);
             self.note_denied(by, path, code, response.headers());
         }
+        add_reason(code, response.headers_mut());
+        trace(path, code, started);
         response
     }
 
     async fn identify(
         &self,
-        path: &str,
+        method: Option<&'static Method>,
         credentials: Credentials,
     ) -> Result<(&'static Method, Caller), Error> {
-        let method = policy::method(path).ok_or_else(error::unimplemented)?;
+        let method = method.ok_or_else(error::unimplemented)?;
         let caller = match method.who {
             Who::Anyone => Caller::Anyone,
             _ => self.authenticator.identify(&credentials).await?,
@@ -155,11 +135,10 @@ impl Middleware {
         Ok(Request::from_parts(head, body))
     }
 
-    /// Counts a denied call for the audit trail. The path of an unknown method is not recorded.
-    fn note_denied(&self, by: Origin, path: String, code: Code, headers: &HeaderMap) {
+    /// Counts a denied call for the audit trail.
+    fn note_denied(&self, by: Origin, method: &str, code: Code, headers: &HeaderMap) {
         let reason = headers.get(status::REASON).and_then(|r| r.to_str().ok());
         let reason = reason.unwrap_or_else(|| Reason::of(code).as_str());
-        let method = policy::method(&path).map_or("(none)", |_| &path);
         let now = self.authenticator.replica.now();
         self.denied_calls.note(by, method, reason, now);
     }
@@ -179,9 +158,22 @@ pub(super) fn credentials(request: &Request) -> Credentials {
     }
 }
 
-fn is_grpc(headers: &HeaderMap) -> bool {
-    let content = headers.get(header::CONTENT_TYPE);
-    content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc"))
+fn trace(method: &str, code: Code, started: Instant) {
+    let latency_ms = || millis(started.elapsed());
+    match code {
+        Code::Internal | Code::Unknown | Code::DataLoss => tracing::warn!(
+            { names::METHOD } = method,
+            { names::CODE } = ?code,
+            { names::LATENCY_MS } = latency_ms(),
+            "call failed"
+        ),
+        _ => tracing::debug!(
+            { names::METHOD } = method,
+            { names::CODE } = ?code,
+            { names::LATENCY_MS } = latency_ms(),
+            "call answered"
+        ),
+    }
 }
 
 /// Reads a request body of at most `max` bytes, within `time`.

@@ -6,3 +6,4 @@ pub(crate) mod denied_calls;
 pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod middleware;
+pub(crate) mod routes;

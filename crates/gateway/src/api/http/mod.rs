@@ -13,12 +13,13 @@ use crate::auth::client::TOKEN_PATH;
 use crate::transport::http::HttpServer;
 
 /// All paths.
-pub(crate) fn router(server: HttpServer) -> Router {
+pub(crate) fn router(server: Arc<HttpServer>) -> Router {
     Router::new()
         .route(TOKEN_PATH, post(oauth::token))
         .route(oauth::METADATA_PATH, get(oauth::metadata))
         .route("/v1/token", get(tokens::read))
         .route("/v1/token/{provider}", get(tokens::read))
         .route("/v1/token/{provider}/{key}", get(tokens::read))
-        .with_state(Arc::new(server))
+        .fallback(async || response::not_found())
+        .with_state(server)
 }

@@ -7,9 +7,9 @@ use axum::body::Body;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::Response;
 use bytes::Bytes;
+use evermint_core::secret::Secret;
 use serde::Serialize;
 use tonic::Code;
-use zeroize::Zeroizing;
 
 use crate::error::Error;
 
@@ -80,24 +80,24 @@ pub(crate) fn not_found() -> Response {
 
 /// An answer in JSON, which no cache may keep.
 pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response {
-    let mut buffer = Buffer(Zeroizing::new(Vec::with_capacity(CAPACITY)));
+    let mut buffer = Buffer(Secret::new(Vec::with_capacity(CAPACITY)));
     let _ = serde_json::to_writer(&mut buffer, body);
     let json = HeaderValue::from_static("application/json");
     secret(status, json, buffer.0)
 }
 
-/// A buffer that grows without parts of the answer in freed memory.
-struct Buffer(Zeroizing<Vec<u8>>);
+/// The body of an answer. No part of it remains in freed memory.
+struct Buffer(Secret);
+
+impl AsRef<[u8]> for Buffer {
+    fn as_ref(&self) -> &[u8] {
+        self.0.expose()
+    }
+}
 
 impl io::Write for Buffer {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let needed = self.0.len() + bytes.len();
-        if needed > self.0.capacity() {
-            let mut larger = Zeroizing::new(Vec::with_capacity(2 * needed));
-            larger.extend_from_slice(&self.0);
-            self.0 = larger;
-        }
-        self.0.extend_from_slice(bytes);
+        self.0.extend(bytes);
         Ok(bytes.len())
     }
 
@@ -107,12 +107,8 @@ impl io::Write for Buffer {
 }
 
 /// An answer that may contain a secret. Its memory is overwritten when it is freed.
-pub(crate) fn secret(
-    status: StatusCode,
-    content_type: HeaderValue,
-    body: Zeroizing<Vec<u8>>,
-) -> Response {
-    let mut response = Response::new(Body::from(Bytes::from_owner(body)));
+pub(crate) fn secret(status: StatusCode, content_type: HeaderValue, body: Secret) -> Response {
+    let mut response = Response::new(Body::from(Bytes::from_owner(Buffer(body))));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, content_type);
@@ -137,9 +133,9 @@ mod tests {
     #[test]
     fn a_long_answer_is_complete() {
         let body = vec!["\"".repeat(CAPACITY), "b".repeat(3 * CAPACITY)];
-        let mut buffer = Buffer(Zeroizing::new(Vec::with_capacity(CAPACITY)));
+        let mut buffer = Buffer(Secret::new(Vec::with_capacity(CAPACITY)));
         serde_json::to_writer(&mut buffer, &body).unwrap();
-        assert_eq!(*buffer.0, serde_json::to_vec(&body).unwrap());
+        assert_eq!(buffer.as_ref(), serde_json::to_vec(&body).unwrap());
     }
 
     #[test]

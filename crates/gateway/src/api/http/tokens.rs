@@ -12,7 +12,6 @@ use evermint_core::id::{Generation, Position};
 use evermint_core::time::UnixMs;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 use super::response;
 use crate::auth::caller::Caller;
@@ -181,8 +180,7 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
         response::json(StatusCode::OK, &body)
     } else {
         let text = HeaderValue::from_static("text/plain; charset=utf-8");
-        let body = Zeroizing::new(value.expose().to_vec());
-        response::secret(StatusCode::OK, text, body)
+        response::secret(StatusCode::OK, text, value.clone())
     };
     // The generation alone does not identify a value: a new provider with an old name starts again at 1.
     let tag = format!("\"{}.{}\"", token.generation, token.position);

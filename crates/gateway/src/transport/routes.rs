@@ -1,0 +1,88 @@
+//! Passes each request to its gRPC service or HTTP handler.
+//!
+//! Calls over gRPC and token requests are the frequent ones. They skip axum's router, which allocates several times
+//! for each request.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{self, Method, header};
+use axum::response::Response;
+use futures::future::BoxFuture;
+use tonic::Status;
+use tonic::server::NamedService;
+use tower_service::Service;
+
+use crate::api::{self, oauth};
+use crate::auth::client::TOKEN_PATH;
+use crate::auth::policy;
+use crate::error;
+use crate::transport::http::HttpServer;
+
+type GrpcFuture = BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>;
+type GrpcService = Box<dyn Fn(Request) -> GrpcFuture + Send + Sync>;
+
+/// All methods and paths of the API.
+pub(crate) struct Routes {
+    server: Arc<HttpServer>,
+    http: Router,
+    grpc: Vec<(&'static str, GrpcService)>,
+}
+
+impl Routes {
+    /// The HTTP API, without gRPC services.
+    pub(crate) fn new(server: HttpServer) -> Self {
+        let server = Arc::new(server);
+        Self {
+            http: api::http::router(Arc::clone(&server)),
+            server,
+            grpc: Vec::new(),
+        }
+    }
+
+    /// Adds a service that tonic has generated. Such services are always ready for a call.
+    pub(crate) fn add_service<S>(mut self, service: S) -> Self
+    where
+        S: Service<Request, Future = GrpcFuture> + NamedService + Clone + Send + Sync + 'static,
+    {
+        let call = move |request| service.clone().call(request);
+        self.grpc.push((S::NAME, Box::new(call)));
+        self
+    }
+
+    /// Each kind of request has its own future, so that none is as large as the largest.
+    pub(crate) fn answer(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
+        let path = request.uri().path();
+        if path == TOKEN_PATH && request.method() == Method::POST {
+            return Box::pin(oauth::token(State(Arc::clone(&self.server)), request));
+        }
+        if is_grpc(&request) || policy::method(path).is_some() {
+            return Box::pin(async move {
+                let call = |request| self.call(request);
+                self.server.middleware.handle(request, call).await
+            });
+        }
+        let answer = self.http.clone().call(request);
+        Box::pin(async move {
+            let Ok(response) = answer.await;
+            response
+        })
+    }
+
+    async fn call(&self, request: Request) -> Response {
+        let name = request.uri().path().split('/').nth(1);
+        let Some((_, service)) = self.grpc.iter().find(|(known, _)| Some(*known) == name) else {
+            return Status::from(error::unimplemented()).into_http();
+        };
+        let Ok(response) = service(request).await;
+        response.map(Body::new)
+    }
+}
+
+fn is_grpc(request: &Request) -> bool {
+    let content = request.headers().get(header::CONTENT_TYPE);
+    content.is_some_and(|content| content.as_bytes().starts_with(b"application/grpc"))
+}
