@@ -31,8 +31,8 @@ use crate::sandbox::{SANDBOX, read};
 /// Credentials of each provider.
 const PER_PROVIDER: usize = 10;
 const TOKEN_BYTES: usize = 900;
-/// The lifetime of the tokens: none is minted again while the benchmark runs.
-const LIFETIME: Duration = Duration::from_secs(50 * 60);
+/// The lifetime of all tokens.
+pub(crate) const LIFETIME: Duration = Duration::from_secs(50 * 60);
 /// How long a start may take.
 const START: Duration = Duration::from_secs(120);
 /// The time in which CPU time is measured.
@@ -43,6 +43,8 @@ pub(crate) struct Population {
     pub(crate) count: usize,
     /// The time since the tokens were minted.
     pub(crate) age: Duration,
+    /// The first token is older than the last one by this time.
+    pub(crate) spread: Duration,
     /// The token endpoints, in turn.
     pub(crate) token_urls: Vec<String>,
 }
@@ -52,6 +54,7 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     let population = Population {
         count,
         age: Duration::ZERO,
+        spread: Duration::ZERO,
         token_urls: vec!["https://issuer.example/token".to_owned()],
     };
     restore(&cluster, &population).await?;
@@ -136,7 +139,7 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
     let (me, session) = (ReplicaId(1), SessionId(1));
     let workspace = Workspace::default_workspace();
     let mut world = World {
-        age: population.age,
+        age: population.age + population.spread,
         ..World::default()
     };
     let settings = Settings::default();
@@ -156,6 +159,8 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
     })?;
     let providers = 0..population.count.div_ceil(PER_PROVIDER);
     for (provider, url) in providers.zip(population.token_urls.iter().cycle()) {
+        let done = (provider * PER_PROVIDER) as f64 / population.count as f64;
+        world.age = population.age + population.spread.mul_f64(1.0 - done);
         let id = ProviderId(provider as u128 + 1);
         let mut refreshes = BTreeMap::new();
         for n in 0..PER_PROVIDER {

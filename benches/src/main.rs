@@ -12,6 +12,7 @@ mod outage;
 mod process;
 mod reads;
 mod sandbox;
+mod soak;
 mod tokens;
 mod watchers;
 mod writes;
@@ -28,7 +29,7 @@ use crate::sandbox::Sandbox;
 /// Measures clusters of real processes on loopback, and an agent.
 #[derive(Debug, Parser)]
 struct Args {
-    /// Which to run; all if none is named.
+    /// Which to run; all but `soak` if none is named.
     #[arg(value_enum)]
     which: Vec<Which>,
     /// Seconds for each measured step.
@@ -49,6 +50,9 @@ struct Args {
     /// Credentials of the largest cluster.
     #[arg(long, default_value_t = 100_000)]
     credentials: usize,
+    /// Duration of `soak`.
+    #[arg(long, default_value_t = 60)]
+    minutes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -69,6 +73,8 @@ enum Which {
     Credentials,
     /// Reads and mints after an outage, while some issuers do not answer.
     Outage,
+    /// The size of the store and the memory over an hour of mints.
+    Soak,
     /// Calls through the agent, beside calls to the API itself and through a bare proxy.
     Calls,
 }
@@ -131,6 +137,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
     if wanted(Which::Credentials) {
         credentials::run(args.credentials).await?;
+    }
+    if args.which.contains(&Which::Soak) {
+        soak::run(args.credentials, Duration::from_secs(60 * args.minutes)).await?;
     }
     if wanted(Which::Outage) {
         outage::run(args.credentials).await?;

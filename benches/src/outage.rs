@@ -12,12 +12,14 @@ use tokio::net::TcpListener;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, MEMBERS, free};
-use crate::credentials::{Population, restore, start};
+use crate::credentials::{LIFETIME, Population, restore, start};
 use crate::measure::{ms, quantile, say};
 use crate::sandbox::read;
 
 const GOOD: usize = 4;
 const HANGING: usize = 5;
+/// Requests per second that each replica sends to one issuer at most, by default.
+const RATE: usize = 100;
 const OUTAGE: Duration = Duration::from_secs(2 * 3_600);
 /// How long reads and mints are measured.
 const MEASURED: Duration = Duration::from_secs(20);
@@ -46,6 +48,7 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     let population = |age| Population {
         count,
         age,
+        spread: Duration::ZERO,
         token_urls: token_urls.clone(),
     };
     let idle = cluster(&population(Duration::ZERO)).await?;
@@ -58,18 +61,18 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
     let minted = answers.per_second();
     say(format_args!(
         "99 % of reads within {}, and {} without the outage: {:.1} times\n\
-         {minted:.0} mints/s at the issuers that answer; their limits allow {:.0}\n\
+         {minted:.0} mints/s at the issuers that answer; their limits allow {}\n\
          {cores:.1} cores for three replicas",
         ms(during),
         ms(calm),
         during.as_secs_f64() / calm.as_secs_f64(),
-        GOOD as f64 * 100.0,
+        GOOD * MEMBERS * RATE,
     ));
     Ok(())
 }
 
 /// Starts three replicas, the first one with all credentials.
-async fn cluster(population: &Population) -> anyhow::Result<Cluster> {
+pub(crate) async fn cluster(population: &Population) -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::new_evermint(&["--issuers-allow-loopback"])?;
     restore(&cluster, population).await?;
     for n in 0..MEMBERS {
@@ -102,7 +105,7 @@ async fn reads(cluster: &Cluster) -> anyhow::Result<Duration> {
 
 /// The times of all answers.
 #[derive(Clone, Default)]
-struct Answers(Arc<Mutex<Vec<Instant>>>);
+pub(crate) struct Answers(Arc<Mutex<Vec<Instant>>>);
 
 impl Answers {
     /// Adds one, and returns their number.
@@ -110,6 +113,10 @@ impl Answers {
         let mut times = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         times.push(Instant::now());
         times.len()
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
     }
 
     /// Answers per second between the first and the last one.
@@ -123,13 +130,14 @@ impl Answers {
 }
 
 /// An issuer that counts its answers. Returns the URL of its token endpoint.
-async fn good_issuer(answers: Answers) -> anyhow::Result<String> {
+pub(crate) async fn good_issuer(answers: Answers) -> anyhow::Result<String> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
     let url = format!("http://{}/token", listener.local_addr()?);
     let answer = async move || {
         let number = answers.add();
         let body = format!(
-            r#"{{"access_token":"{number:0>900}","token_type":"Bearer","expires_in":3600}}"#
+            r#"{{"access_token":"{number:0>900}","token_type":"Bearer","expires_in":{}}}"#,
+            LIFETIME.as_secs()
         );
         ([("content-type", "application/json")], body)
     };
