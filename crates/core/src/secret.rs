@@ -18,6 +18,7 @@ impl Secret {
     }
 
     /// Appends `bytes`, and leaves no copy in freed memory if the buffer has to grow.
+    #[inline]
     pub fn extend(&mut self, bytes: &[u8]) {
         let needed = self.0.len() + bytes.len();
         if needed > self.0.capacity() {

@@ -109,9 +109,10 @@ impl ReplicaState {
 
     /// Waits until all replicas with a [`RECENT`] state know the value that was committed at `position`.
     pub(crate) async fn settled(&self, position: Position) -> Result<(), Error> {
-        let until = Instant::now() + SETTLED + self.limits.catch_up;
+        let mut until = None;
         while self.view.settled() < position {
-            if Instant::now() > until {
+            let now = Instant::now();
+            if now > *until.get_or_insert(now + SETTLED + self.limits.catch_up) {
                 return Err(error::behind(self.view.settled(), position));
             }
             tokio::time::sleep(SETTLED_CHECK).await;

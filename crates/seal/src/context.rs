@@ -118,7 +118,8 @@ impl<'a> From<&'a Place> for Context<'a> {
 
 /// The version prefix, then each part after its length.
 fn encode(parts: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = b"evermint/seal/1".to_vec();
+    let mut bytes = Vec::with_capacity(128);
+    bytes.extend_from_slice(b"evermint/seal/1");
     for part in parts {
         bytes.extend_from_slice(&(part.len() as u64).to_be_bytes());
         bytes.extend_from_slice(part);

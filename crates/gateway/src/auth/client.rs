@@ -140,7 +140,7 @@ impl Authenticator {
                     }
                     Some(ClientAuthMethod::Identity(_)) | None => {
                         let id = id.as_deref();
-                        Some(self.of_identity(&state, id, None, token).await?)
+                        Some(Box::pin(self.of_identity(&state, id, None, token)).await?)
                     }
                     Some(ClientAuthMethod::Secrets(_) | ClientAuthMethod::Certificate(_)) => None,
                 }
@@ -151,7 +151,7 @@ impl Authenticator {
                 token,
             } => {
                 let (id, workspace) = (id.as_deref(), workspace.as_ref());
-                Some(self.of_identity(&state, id, workspace, token).await?)
+                Some(Box::pin(self.of_identity(&state, id, workspace, token)).await?)
             }
         };
         let client = client.ok_or_else(|| {

@@ -201,7 +201,7 @@ impl Operations {
         }
         let access = Access::BundleRead;
         let command = Command::RecordAccess(RecordAccess { sandbox, access });
-        self.record_access(permit, command).await
+        Box::pin(self.record_access(permit, command)).await
     }
 
     /// Makes tokens of the sandbox due that expire before `good_until`, as far as their issuers'

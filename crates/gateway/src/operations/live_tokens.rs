@@ -14,7 +14,7 @@ use evermint_core::command::{Command, MintEarly, RecordTokenRead};
 use evermint_core::credential::{Credential, Early, NotEarly, Phase, Value};
 use evermint_core::id::{CredentialKey, Generation, Name, Position, Workspace};
 use evermint_core::provider::Provider;
-use evermint_core::secret::{Sealed, Secret};
+use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_seal::Context;
@@ -157,7 +157,8 @@ impl Operations {
             Caller::Anyone | Caller::Operator(_) | Caller::Sandbox(_) => None,
         };
         let found = match needed.map(Duration::from_millis) {
-            Some(needed) => self.renew_for(call, name, found, &permit, needed).await?,
+            // Rare steps are boxed, so that the future of each request stays small.
+            Some(needed) => Box::pin(self.renew_for(call, name, found, &permit, needed)).await?,
             None => found,
         };
         Ok((found, permit))
@@ -208,18 +209,15 @@ impl Operations {
         let now = self.replica.now();
         let state = self.state();
         let value = live_value(credential, now).ok_or_else(|| self.no_live_token(found))?;
-        let open = |(output, sealed): (&CredentialKey, &Sealed)| {
+        let mut values = BTreeMap::new();
+        for (output, sealed) in &value.outputs {
             let context = Context::value(&credential.id, output);
-            Ok((output.clone(), self.open(&context, sealed)?))
-        };
+            values.insert(output.clone(), self.open(&context, sealed)?);
+        }
         Ok(LiveToken {
             provider: found.provider.name.clone(),
             key: found.key.clone(),
-            values: value
-                .outputs
-                .iter()
-                .map(open)
-                .collect::<Result<_, Error>>()?,
+            values,
             generation: value.generation,
             position: value.position,
             expiry: value
@@ -329,7 +327,7 @@ impl Operations {
             credential,
             is_response: false,
         });
-        self.record_access(permit, command).await
+        Box::pin(self.record_access(permit, command)).await
     }
 }
 

@@ -4,11 +4,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use axum::body::{Body, Bytes};
+use axum::body::{Body, Bytes, HttpBody as _};
 use evermint_tls::NewestCalls;
 use futures::FutureExt as _;
 use http_body_util::BodyExt as _;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::error::{self, Error};
 
@@ -69,10 +69,7 @@ impl AnonymousRequests {
 
     async fn read_all(&self, mut body: Body, max: usize) -> Result<Bytes, Error> {
         let mut read = Vec::new();
-        let mut held = self
-            .budget
-            .try_acquire_many(0)
-            .map_err(|_| error::too_many_requests())?;
+        let mut held: Option<SemaphorePermit<'_>> = None;
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|_| error::request_aborted())?;
             let Ok(data) = frame.into_data() else {
@@ -82,13 +79,19 @@ impl AnonymousRequests {
             if length > max {
                 return Err(error::too_large(max));
             }
-            let more = length.saturating_sub(FREE) - held.num_permits();
-            let more = u32::try_from(more).unwrap_or(u32::MAX);
-            held.merge(
-                self.budget
-                    .try_acquire_many(more)
-                    .map_err(|_| error::too_many_requests())?,
-            );
+            if read.is_empty() && body.is_end_stream() {
+                // The request is complete, and the budget is for unfinished ones.
+                return Ok(data);
+            }
+            let more = length.saturating_sub(FREE) - read.len().saturating_sub(FREE);
+            let more = self
+                .budget
+                .try_acquire_many(u32::try_from(more).unwrap_or(u32::MAX));
+            let more = more.map_err(|_| error::too_many_requests())?;
+            match &mut held {
+                Some(held) => held.merge(more),
+                None => held = Some(more),
+            }
             read.extend_from_slice(&data);
         }
         Ok(read.into())

@@ -74,7 +74,7 @@ fn encode(token: &LiveToken, is_exchange: bool) -> Result<Response, Error> {
         access_token: value.ok_or_else(|| error::internal("the token is not a text"))?,
         token_type: "Bearer",
         expires_in: token.expiry.map(|(left, _)| left.as_secs()),
-        scope: format!("{}/{}", token.provider, token.key),
+        scope: [token.provider.as_str(), "/", token.key.as_str()].concat(),
         issued_token_type: is_exchange.then_some(request::ACCESS_TOKEN),
     };
     Ok(response::json(StatusCode::OK, &body))

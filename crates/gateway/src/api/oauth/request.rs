@@ -2,6 +2,8 @@
 //! ([RFC 6749 §4.4](https://www.rfc-editor.org/rfc/rfc6749#section-4.4)) and token exchange
 //! ([RFC 8693 §2.1](https://www.rfc-editor.org/rfc/rfc8693#section-2.1)).
 
+use std::borrow::Cow;
+
 use axum::http::{HeaderMap, header};
 use evermint_core::secret::Secret;
 use url::form_urlencoded;
@@ -60,7 +62,7 @@ impl Form {
             fields.problem("body", format!("must be a form ({FORM})"));
         }
         let mut form = Self::default();
-        for (name, value) in form_urlencoded::parse(body).filter(|(_, value)| !value.is_empty()) {
+        for (name, value) in parameters(body).filter(|(_, value)| !value.is_empty()) {
             if form.0.len() == PARAMETERS_MAX {
                 fields.problem("body", format!("has more than {PARAMETERS_MAX} parameters"));
                 break;
@@ -98,6 +100,19 @@ impl Form {
     pub(super) fn name_refused(&self) -> &'static str {
         self.name().map_or("invalid_scope", |(_, _, code)| code)
     }
+}
+
+/// Splits a form. Most parameters have no escapes, and need no decoding.
+fn parameters(body: &[u8]) -> impl Iterator<Item = (Cow<'_, str>, Cow<'_, str>)> {
+    body.split(|byte| *byte == b'&').filter_map(|pair| {
+        let plain = str::from_utf8(pair)
+            .ok()
+            .filter(|pair| !pair.contains('%') && !pair.contains('+'));
+        match plain.and_then(|pair| pair.split_once('=')) {
+            Some((name, value)) => Some((name.into(), value.into())),
+            None => form_urlencoded::parse(pair).next(),
+        }
+    })
 }
 
 fn shortened(name: &str) -> String {
@@ -224,6 +239,12 @@ mod tests {
     use axum::http::HeaderValue;
 
     use super::*;
+
+    #[test]
+    fn parameters_are_decoded_with_and_without_escapes() {
+        let body = b"a=1&&b&c=&=d&e=f=g&h+i=j%20k&l=%&m=\xff&\xc3\xbc=n";
+        assert!(parameters(body).eq(form_urlencoded::parse(body)));
+    }
 
     #[test]
     fn a_form_with_too_many_parameters_is_refused() {
