@@ -13,7 +13,7 @@ test *ARGS:
 
 # Clusters of processes under kills, pauses, partitions and power cuts
 test-long:
-    SEEDS=4000 cargo test --workspace --no-fail-fast --test instructions --test mutants --test power --test programs --test chart --test console --test monitoring --test clients --test dev --test simulation --test scenarios --test mix --test campaigns --test bugs -- --test-threads=1
+    SEEDS=4000 cargo test --workspace --no-fail-fast --test instructions --test mutants --test power --test programs --test chart --test console --test monitoring --test clients --test dev --test login --test simulation --test scenarios --test mix --test campaigns --test bugs -- --test-threads=1
 
 # A release archive: target/package/evermint-VERSION-TARGET.tar.gz
 dist:

@@ -28,7 +28,7 @@ async fn every_wrong_field_has_a_line_of_its_own() {
         "token_url ",
         "material[\"client_idd\"] ",
         "material[\"client_id\"] is missing",
-        "try: correct what is named",
+        "try: correct the named fields",
     ] {
         assert!(line(start), "{start}: {}", refused.err);
     }
