@@ -87,6 +87,8 @@ async fn one_replica_is_dead_and_another_one_comes_back_at_a_new_address() {
     let leader = cluster.leader().await;
     let moved = cluster.others(leader).next().expect("another one");
     cluster.kill(moved);
+    // With a shorter log, the moved replica cannot be elected. So the next leader has to use its new address.
+    write(&cluster, "missed").await;
     cluster.kill(leader);
     cluster.move_peers(&[moved], &[moved]);
     cluster.start_one(moved);
