@@ -26,7 +26,7 @@ const PATH: &str = "/v1/chat/completions";
 const BODY: &str = r#"{"model":"mine","messages":[{"role":"user","content":"hi"}]}"#;
 
 pub(crate) async fn run(step: Duration, rounds: usize) -> anyhow::Result<()> {
-    let api = Api::judged(Arc::new(|_| async { Ok(()) }.boxed())).await;
+    let api = Api::checking(Arc::new(|_| async { Ok(()) }.boxed())).await;
     let gateway = Gateway::start().await;
     let live = token("API_TOKEN", "live", 1, None);
     let routes = vec![route("inference.local", &api.url(), live)];

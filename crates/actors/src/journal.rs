@@ -37,14 +37,14 @@ const FILES_MAX: usize = 32;
 pub struct Journal {
     dir: PathBuf,
     entries: Mutex<Entries>,
-    waiting: Mutex<Vec<Waiting>>,
+    waiting: Mutex<Vec<QueuedWrite>>,
     /// Locked while a file is written.
     disk: Mutex<()>,
 }
 
 /// An entry that is not on disk yet.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedWrite {
     entry: JournalEntry,
     written: oneshot::Sender<Result<(), String>>,
 }
@@ -113,8 +113,8 @@ impl Journal {
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, JournalError> {
         let dir = dir.into();
         let entries = load(&dir).map_err(|(path, problem)| match problem {
-            Problem::Io(source) => JournalError::Read { path, source },
-            Problem::Damaged(problem) => JournalError::Damaged { path, problem },
+            JournalProblem::Io(source) => JournalError::Read { path, source },
+            JournalProblem::Damaged(problem) => JournalError::Damaged { path, problem },
         })?;
         Ok(Self {
             dir,
@@ -149,7 +149,7 @@ impl Journal {
         let (written, wait) = oneshot::channel();
         let is_first = {
             let mut waiting = lock(&self.waiting);
-            waiting.push(Waiting { entry, written });
+            waiting.push(QueuedWrite { entry, written });
             waiting.len() == 1
         };
         if is_first {
@@ -273,18 +273,18 @@ pub(crate) async fn blocking<T: Send + 'static>(
     }
 }
 
-enum Problem {
+enum JournalProblem {
     Io(io::Error),
     Damaged(&'static str),
 }
 
-fn load(dir: &Path) -> Result<Entries, (PathBuf, Problem)> {
+fn load(dir: &Path) -> Result<Entries, (PathBuf, JournalProblem)> {
     let io = |path: &Path| {
         let path = path.to_owned();
-        move |e| (path, Problem::Io(e))
+        move |e| (path, JournalProblem::Io(e))
     };
     if !dir.exists() {
-        return Err((dir.to_owned(), Problem::Damaged("it is missing")));
+        return Err((dir.to_owned(), JournalProblem::Damaged("it is missing")));
     }
     let mut names = BTreeSet::new();
     for file in fs::read_dir(dir).map_err(io(dir))? {
@@ -303,7 +303,8 @@ fn load(dir: &Path) -> Result<Entries, (PathBuf, Problem)> {
     for name in names {
         let path = dir.join(&name);
         let bytes = fs::read(&path).map_err(io(&path))?;
-        let found = decode_list(&bytes).map_err(|problem| (path, Problem::Damaged(problem)))?;
+        let found =
+            decode_list(&bytes).map_err(|problem| (path, JournalProblem::Damaged(problem)))?;
         if let Some(number) = number(&name) {
             entries.next = number + 1;
         }

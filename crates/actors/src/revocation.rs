@@ -10,7 +10,9 @@ use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
 use evermint_core::revocation::{RevocationId, Target};
 use evermint_core::secret::Secret;
-use evermint_protocol::revoker::{Action, Event, RevocationFacts, RevokeTask, Revoker};
+use evermint_protocol::revoker::{
+    RevocationFacts, RevokeTask, Revoker, RevokerAction, RevokerEvent,
+};
 use evermint_seal::{Context, Error};
 use futures::{FutureExt, StreamExt};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -33,18 +35,18 @@ pub(crate) enum RevocationMsg {
     /// The state changed.
     Look(Change),
     /// An event for one revocation.
-    Happened(RevocationId, Event),
+    Happened(RevocationId, RevokerEvent),
 }
 
 pub(crate) struct RevocationState {
     app: Arc<AppState>,
-    machines: BTreeMap<RevocationId, Machine>,
+    machines: BTreeMap<RevocationId, RunningRevoker>,
     /// Proposals and attempts; aborted with the actor.
     tasks: JoinSet<()>,
     _feed: AbortOnDropHandle<()>,
 }
 
-struct Machine {
+struct RunningRevoker {
     revoker: Revoker,
     timer: Option<AbortOnDropHandle<()>>,
 }
@@ -97,7 +99,7 @@ impl Actor for RevocationActor {
                 let waiting = state.machines.iter().filter(|(_, m)| !m.revoker.is_busy());
                 let waiting: Vec<_> = waiting.map(|(id, _)| id.clone()).collect();
                 for id in waiting {
-                    state.step(&myself, &id, Event::Changed);
+                    state.step(&myself, &id, RevokerEvent::Changed);
                 }
             }
         }
@@ -138,7 +140,7 @@ impl RevocationState {
             }
         };
         for id in ids {
-            self.step(myself, &id, Event::Changed);
+            self.step(myself, &id, RevokerEvent::Changed);
         }
     }
 
@@ -152,7 +154,7 @@ impl RevocationState {
 
     /// Passes an event to a state machine and runs its actions. Creates the state machine if there is
     /// work for it.
-    fn step(&mut self, myself: &ActorRef<RevocationMsg>, id: &RevocationId, event: Event) {
+    fn step(&mut self, myself: &ActorRef<RevocationMsg>, id: &RevocationId, event: RevokerEvent) {
         let facts = self.facts(id);
         let busy = self.machines.values().filter(|m| m.revoker.is_busy());
         let may_start = busy.count() < ATTEMPTS_MAX;
@@ -160,7 +162,7 @@ impl RevocationState {
         if !self.machines.contains_key(id) && fresh.is_done(&facts) {
             return;
         }
-        let machine = self.machines.entry(id.clone()).or_insert(Machine {
+        let machine = self.machines.entry(id.clone()).or_insert(RunningRevoker {
             revoker: fresh,
             timer: None,
         });
@@ -175,7 +177,7 @@ impl RevocationState {
         }
     }
 
-    fn run(&mut self, myself: &ActorRef<RevocationMsg>, id: &RevocationId, action: Action) {
+    fn run(&mut self, myself: &ActorRef<RevocationMsg>, id: &RevocationId, action: RevokerAction) {
         let app = Arc::clone(&self.app);
         let tell = {
             let (myself, id) = (myself.clone(), id.clone());
@@ -183,21 +185,21 @@ impl RevocationState {
             move |event| drop(myself.cast(RevocationMsg::Happened(id, event)))
         };
         match action {
-            Action::Propose(command) => {
+            RevokerAction::Propose(command) => {
                 self.tasks.spawn(async move {
-                    tell(Event::Proposed(app.proposer.propose(*command).await));
+                    tell(RevokerEvent::Proposed(app.proposer.propose(*command).await));
                 });
             }
-            Action::Revoke(task) => {
+            RevokerAction::Revoke(task) => {
                 self.tasks.spawn(async move {
-                    tell(Event::Revoked(run(&app, &task).await));
+                    tell(RevokerEvent::Revoked(run(&app, &task).await));
                 });
             }
-            Action::WakeAt(at) => {
+            RevokerAction::WakeAt(at) => {
                 let delay = at.since(self.app.clock.read().mono).min(CHECK_INTERVAL_MAX);
                 let timer = tokio::spawn(async move {
                     tokio::time::sleep(delay).await;
-                    tell(Event::Woken);
+                    tell(RevokerEvent::Woken);
                 });
                 if let Some(machine) = self.machines.get_mut(id) {
                     machine.timer = Some(AbortOnDropHandle::new(timer));

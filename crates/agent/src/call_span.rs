@@ -92,7 +92,7 @@ impl CallSpan {
         }
     }
 
-    /// Notes the upstream, and the provider and the token that it gets.
+    /// Records the upstream, and the provider and the token that it gets.
     pub(crate) fn sent(&mut self, to: &Uri, token: Option<(&str, Token<'_>)>) {
         let Some(span) = &mut self.0 else { return };
         let port = if to.scheme_str() == Some("http") {
@@ -108,7 +108,7 @@ impl CallSpan {
         });
     }
 
-    /// Notes the response of the upstream, or that there is none.
+    /// Records the response of the upstream, or that there is none.
     pub(crate) fn answered<T>(&mut self, response: Option<&Response<T>>) {
         if let Some(span) = &mut self.0 {
             span.status = response.map(Response::status);

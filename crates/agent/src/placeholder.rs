@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use evermint_client::Snapshot;
-use evermint_client::placeholder::{Body as Kind, ResolveError, Resolver};
+use evermint_client::placeholder::{BodyFormat as Kind, ResolveError, Resolver};
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri};

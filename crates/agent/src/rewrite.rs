@@ -192,9 +192,9 @@ mod tests {
                 "https://api.example/v1/openai/responses",
             ),
             (
-                "https://gate.example/anthropic",
+                "https://proxy.example/anthropic",
                 "/v1/messages",
-                "https://gate.example/anthropic/v1/messages",
+                "https://proxy.example/anthropic/v1/messages",
             ),
             (
                 "https://g.example",

@@ -32,7 +32,7 @@ const CONNECTIONS_MAX: usize = 4096;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// Pause after a failed `accept`, for example without free file descriptors.
+/// Delay after a failed `accept`, for example without free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// The host name of Google's metadata server.
 const METADATA: &str = "metadata.google.internal";

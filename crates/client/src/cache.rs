@@ -188,11 +188,11 @@ mod tests {
                 revision: revision.to_owned(),
                 ..v1::Bundle::default()
             })),
-            ..beat(generation)
+            ..heartbeat(generation)
         }
     }
 
-    fn beat(generation: u64) -> ReceivedUpdate {
+    fn heartbeat(generation: u64) -> ReceivedUpdate {
         ReceivedUpdate {
             content: None,
             generation: Position(generation),
@@ -236,14 +236,14 @@ mod tests {
                 "a",
             ),
             ("an older one", bundle(6, "b"), OLDER, "a"),
-            ("a heartbeat", beat(7), Ok(CacheChange::Confirmed), "a"),
+            ("a heartbeat", heartbeat(7), Ok(CacheChange::Confirmed), "a"),
             (
                 "a heartbeat that the revision still stands",
-                beat(9),
+                heartbeat(9),
                 Ok(CacheChange::Confirmed),
                 "a",
             ),
-            ("an older heartbeat", beat(6), OLDER, "a"),
+            ("an older heartbeat", heartbeat(6), OLDER, "a"),
         ] {
             let mut cache = NewestBundle::default();
             cache.update(bundle(7, "a"), at(0)).unwrap();
@@ -267,7 +267,10 @@ mod tests {
     #[test]
     fn a_heartbeat_about_nothing_is_refused() {
         let mut cache = NewestBundle::default();
-        assert_eq!(cache.update(beat(7), at(0)), Err(RejectedUpdate::NoBundle));
+        assert_eq!(
+            cache.update(heartbeat(7), at(0)),
+            Err(RejectedUpdate::NoBundle)
+        );
         assert_eq!(cache.newest_generation(), Position(0));
     }
 

@@ -16,9 +16,9 @@ use crate::state::{ClientState, ReaderNotifications};
 
 /// Follows the bundle of one sandbox in the background until the last clone is dropped.
 #[derive(Clone)]
-pub struct Client(Arc<Inner>);
+pub struct Client(Arc<ClientInner>);
 
-struct Inner {
+struct ClientInner {
     state: Arc<ClientState>,
     progress: watch::Receiver<ReaderNotifications>,
     /// Dropping the set stops the tasks.
@@ -36,7 +36,7 @@ impl Client {
         progress: watch::Receiver<ReaderNotifications>,
         tasks: JoinSet<()>,
     ) -> Self {
-        Self(Arc::new(Inner {
+        Self(Arc::new(ClientInner {
             state,
             progress,
             _tasks: tasks,

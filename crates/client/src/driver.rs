@@ -60,8 +60,8 @@ impl Driver {
                 self.scheduler.step(self.now()),
             ) {
                 (Selection::NoAddress, _) => self.wait_for_address().await,
-                (Selection::Wait(pause), _) => self.wait_for_backoff(pause).await,
-                (Selection::Use(_), SchedulerStep::Pause(pause)) => sleep(pause).await,
+                (Selection::Wait(delay), _) => self.wait_for_backoff(delay).await,
+                (Selection::Use(_), SchedulerStep::Pause(delay)) => sleep(delay).await,
                 (Selection::Use(target), SchedulerStep::Call) => self.call(target).await,
                 (Selection::Use(target), SchedulerStep::Watch) => self.watch(target).await,
             }
@@ -338,14 +338,14 @@ impl Driver {
     }
 
     /// Waits because every endpoint failed recently.
-    async fn wait_for_backoff(&mut self, pause: Duration) {
+    async fn wait_for_backoff(&mut self, delay: Duration) {
         self.state.counters.blackouts.inc();
         self.scheduler.unreachable();
         self.active_endpoint = None;
         if !self.reported {
             self.reported = true;
             tracing::warn!(
-                { names::PAUSE_MS } = millis(pause),
+                { names::BACKOFF_MS } = millis(delay),
                 "no endpoint is available"
             );
         }
@@ -357,7 +357,7 @@ impl Driver {
         }
         self.addresses_wanted.notify_waiters();
         tokio::select! {
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
             Ok(()) = self.addresses.changed() => self.resolved(),
         }
     }

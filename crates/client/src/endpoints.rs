@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_core::time::MonoMs;
 
-use crate::error::Refusal;
+use crate::error::PermanentError;
 use crate::jitter::Jitter;
 
 /// One address of one URL.
@@ -57,7 +57,7 @@ struct EndpointHealth {
     /// Not used before this time.
     backoff_until: MonoMs,
     /// The refusal in the last response, if it was one.
-    refusal: Option<Refusal>,
+    refusal: Option<PermanentError>,
 }
 
 impl Endpoints {
@@ -150,7 +150,7 @@ impl Endpoints {
         &mut self,
         target: EndpointAddress,
         now: MonoMs,
-        refusal: Option<Refusal>,
+        refusal: Option<PermanentError>,
         pushback: Option<Duration>,
     ) {
         let Backoff { base, cap } = self.backoff;
@@ -170,7 +170,7 @@ impl Endpoints {
 
     /// A refusal by an endpoint, if there is one. When no endpoint serves, a refusal explains more
     /// than a network error.
-    pub(crate) fn refusal(&self) -> Option<&Refusal> {
+    pub(crate) fn refusal(&self) -> Option<&PermanentError> {
         self.known.iter().find_map(|k| k.refusal.as_ref())
     }
 
@@ -227,12 +227,12 @@ mod tests {
         }
         tried.sort();
         assert_eq!(tried, [target(1), target(2), target(3)]);
-        let Selection::Wait(pause) = endpoints.pick(MonoMs(1_000)) else {
+        let Selection::Wait(delay) = endpoints.pick(MonoMs(1_000)) else {
             panic!("all three have failed just now");
         };
-        assert!((100..=200).contains(&pause.as_millis()), "{pause:?}");
+        assert!((100..=200).contains(&delay.as_millis()), "{delay:?}");
         assert!(matches!(
-            endpoints.pick(MonoMs(1_000) + pause),
+            endpoints.pick(MonoMs(1_000) + delay),
             Selection::Use(_)
         ));
     }
@@ -260,11 +260,11 @@ mod tests {
         endpoints.resolved(0, &[address(1)]);
         for step in [200, 400, 800, 1_600, 3_200, 6_400, 10_000, 10_000] {
             fail(&mut endpoints, target(1), 0);
-            let Selection::Wait(pause) = endpoints.pick(MonoMs(0)) else {
+            let Selection::Wait(delay) = endpoints.pick(MonoMs(0)) else {
                 panic!("it has just failed");
             };
             let bounds = Duration::from_millis(step / 2)..=Duration::from_millis(step);
-            assert!(bounds.contains(&pause), "{pause:?} at {step}");
+            assert!(bounds.contains(&delay), "{delay:?} at {step}");
         }
         for (served, longest) in [(false, BACKOFF.cap), (true, BACKOFF.base)] {
             endpoints.serves(target(1));
@@ -272,10 +272,10 @@ mod tests {
                 endpoints.succeeded(target(1));
             }
             fail(&mut endpoints, target(1), 0);
-            let Selection::Wait(pause) = endpoints.pick(MonoMs(0)) else {
+            let Selection::Wait(delay) = endpoints.pick(MonoMs(0)) else {
                 panic!("it has just failed");
             };
-            assert!((longest / 2..=longest).contains(&pause), "{pause:?}");
+            assert!((longest / 2..=longest).contains(&delay), "{delay:?}");
         }
     }
 
@@ -321,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_refusal_stands_until_its_endpoint_says_something_else() {
-        let refusal = Refusal {
+        let refusal = PermanentError {
             code: tonic::Code::Unauthenticated,
             reason: None,
             message: "who are you".to_owned(),

@@ -16,7 +16,7 @@ pub enum Error {
     /// No endpoint serves, and one of them refuses. Somebody may have to correct the configuration;
     /// the client keeps trying.
     #[error("refused: {0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] PermanentError),
     /// No endpoint answered: try again.
     #[error("no answer: {0}")]
     Unanswered(String),
@@ -37,7 +37,7 @@ impl Error {
 /// A response that a retry does not change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{code:?}: {message}")]
-pub struct Refusal {
+pub struct PermanentError {
     /// The gRPC code, such as `UNAUTHENTICATED` or `NOT_FOUND`.
     pub code: Code,
     /// The gateway's stable reason code; `None` if something other than a gateway answered.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
-use crate::error::Refusal;
+use crate::error::PermanentError;
 
 /// The metadata key of the gateway's reason.
 pub(crate) const REASON: &str = "evermint-reason";
@@ -33,10 +33,10 @@ pub(crate) enum CallFailureKind {
     Transient(String),
     /// A retry does not help, but another endpoint may have newer state.
     #[error(transparent)]
-    Refused(Refusal),
+    Refused(PermanentError),
     /// A gateway says that the sandbox does not exist.
     #[error("the sandbox does not exist")]
-    SandboxNotFound(Refusal),
+    SandboxNotFound(PermanentError),
     /// A stream ended, or did not begin, without a status of a gateway: the connection broke, or a
     /// proxy ended it.
     #[error("the stream was cut: {0}")]
@@ -71,7 +71,7 @@ impl CallFailure {
     /// Classifies the status of a call.
     pub(crate) fn of_call(status: &Status) -> Self {
         let reason = reason(status.metadata());
-        let refusal = || Refusal {
+        let refusal = || PermanentError {
             code: status.code(),
             reason: reason.clone(),
             message: status.message().to_owned(),

@@ -110,7 +110,7 @@ pub use builder::Builder;
 pub use client::{Changes, Client};
 pub use clock::SystemClock;
 pub use content::Unavailable;
-pub use error::{Error, Refusal};
+pub use error::{Error, PermanentError};
 pub use evermint_core::environment::Variable;
 pub use evermint_core::profile::{Auth, binding::Binding};
 pub use evermint_proto::v1::{PlainVariable, Problem};

@@ -7,4 +7,4 @@ pub(crate) const REVISION: &str = "revision";
 /// An error text without secrets.
 pub(crate) const CAUSE: &str = "cause";
 pub(crate) const HOST: &str = "host";
-pub(crate) const PAUSE_MS: &str = "pause_ms";
+pub(crate) const BACKOFF_MS: &str = "backoff_ms";

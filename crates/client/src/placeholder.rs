@@ -22,6 +22,6 @@ mod syntax;
 
 pub(crate) use pattern::fits;
 pub use resolver::{ResolveError, Resolver};
-pub use rewrite::Body;
+pub use rewrite::BodyFormat;
 pub use store::{Placeholders, RETAINED_MAX, SecretVariable};
 pub use syntax::{ALIAS, PREFIX};

@@ -510,11 +510,11 @@ mod tests {
             server_time: UnixMs(START),
             staleness: Duration::ZERO,
         };
-        let heard = Arrival::Answer {
+        let arrival = Arrival::Answer {
             sent: MonoMs(0),
             received: MonoMs(0),
         };
-        cache.update(given, heard).unwrap();
+        cache.update(given, arrival).unwrap();
         let manual = Arc::new(ManualClock::default());
         let clock: Arc<dyn Clock> = Arc::clone(&manual) as _;
         (
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn no_value_is_given_when_the_cluster_was_not_heard_of_for_too_long() {
+    fn no_value_is_given_when_the_cluster_was_silent_for_too_long() {
         let (clock, snapshot) = snapshot(Duration::from_millis(5 * MINUTE));
         for (at, given) in [(0, true), (5 * MINUTE - 1, true), (5 * MINUTE + 1, false)] {
             clock.0.store(at, Ordering::Relaxed);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 
-use crate::error::Refusal;
+use crate::error::PermanentError;
 use crate::metrics::Metrics;
 use crate::report::ActiveEndpoint;
 use crate::snapshot::Snapshot;
@@ -39,5 +39,5 @@ pub(crate) struct ReaderNotifications {
     pub(crate) version: u64,
     /// Number of rounds in which no endpoint served and one refused.
     pub(crate) refusals: u64,
-    pub(crate) refusal: Option<Refusal>,
+    pub(crate) refusal: Option<PermanentError>,
 }

@@ -14,8 +14,8 @@ use evermint_core::id::Generation;
 use evermint_core::port::Clock;
 use evermint_core::time::{Clocks, UnixMs};
 use support::{
-    Hand, Mood, Replica, builder, bundle, bundle_until, ready, timing, until_counted, until_value,
-    value, within,
+    ManualClock, Mood, Replica, builder, bundle, bundle_until, ready, timing, until_counted,
+    until_value, value, within,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -73,7 +73,7 @@ async fn pass(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_that_freezes_is_left_once_its_pings_are_not_answered() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let (frozen, other) = (
         Replica::start(&clock, bundle(7, "one")),
         Replica::start(&clock, bundle(7, "one")),
@@ -103,7 +103,7 @@ async fn an_endpoint_that_freezes_is_left_once_its_pings_are_not_answered() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_that_accepts_and_never_answers_is_left_at_the_deadline() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", silent.local_addr().unwrap());
     let replica = Replica::start(&clock, bundle(7, "one"));
@@ -121,7 +121,7 @@ async fn an_endpoint_that_accepts_and_never_answers_is_left_at_the_deadline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_preferred_endpoint_is_gone_back_to_without_a_gap() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut replicas = [0; 3].map(|_| Replica::start(&clock, bundle(7, "one")));
     let quick = Timing {
         failback: Duration::from_millis(50),
@@ -164,7 +164,7 @@ async fn the_preferred_endpoint_is_gone_back_to_without_a_gap() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_token_is_reported_to_the_endpoint_that_serves() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     let wait_for_address = Client::builder()
         .endpoints(["http://127.0.0.1:1"])
@@ -196,7 +196,7 @@ async fn a_refused_token_is_reported_to_the_endpoint_that_serves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_sandboxs_own_token_is_renewed_while_a_stream_goes_on() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut replica = Replica::start(&clock, bundle(7, "one"));
     let (client, mut changes) = ready(builder(&clock, &[&replica]).sandbox_token("t0")).await;
     assert_eq!(replica.asked()[0].authorization, "Bearer t0");
@@ -223,7 +223,7 @@ async fn the_sandboxs_own_token_is_renewed_while_a_stream_goes_on() {
 /// A clock with a wrong wall clock that jumps while the client runs.
 #[derive(Debug)]
 struct Wrong {
-    right: Arc<Hand>,
+    right: Arc<ManualClock>,
     off_ms: i64,
 }
 
@@ -247,7 +247,7 @@ impl Clock for Wrong {
 async fn a_sandbox_two_hours_off_uses_no_expired_token_and_refuses_no_valid_one() {
     let two_hours = 2 * 3_600_000_i64;
     for off_ms in [0, two_hours, -two_hours] {
-        let right = Hand::new();
+        let right = ManualClock::new();
         let end = right.now() + HOUR;
         let replica = Replica::start(&right, bundle_until(7, "one", Some(end)));
         let wrong = Arc::new(Wrong {

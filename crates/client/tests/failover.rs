@@ -13,13 +13,13 @@ use evermint_client::{Client, Resolve, Timing};
 use evermint_core::id::Position;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use support::{
-    Hand, Mood, Replica, builder, bundle, ready, timing, until, until_counted, until_value, value,
-    within,
+    ManualClock, Mood, Replica, builder, bundle, ready, timing, until, until_counted, until_value,
+    value, within,
 };
 use tonic::Code;
 
 /// Three replicas with the same bundle.
-fn three(clock: &Arc<Hand>) -> [Replica; 3] {
+fn three(clock: &Arc<ManualClock>) -> [Replica; 3] {
     std::array::from_fn(|_| Replica::start(clock, bundle(7, "one")))
 }
 
@@ -39,7 +39,7 @@ async fn followed(replicas: &[Replica]) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_replica_is_replaced_by_another_which_resumes() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut replicas = three(&clock);
     let (client, mut changes) = ready(builder(&clock, &replicas.each_ref())).await;
     let first = followed(&replicas).await;
@@ -59,7 +59,7 @@ async fn a_killed_replica_is_replaced_by_another_which_resumes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_blackout_the_client_goes_on_where_it_was() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut replicas = three(&clock);
     let (client, mut changes) = ready(builder(&clock, &replicas.each_ref())).await;
     followed(&replicas).await;
@@ -75,7 +75,7 @@ async fn after_a_blackout_the_client_goes_on_where_it_was() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_is_behind_is_passed_over() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut ahead = Replica::start(&clock, bundle(9, "new"));
     let (client, mut changes) = {
         let behind = Replica::start(&clock, bundle(7, "old"));
@@ -102,7 +102,7 @@ async fn a_replica_that_is_behind_is_passed_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_goes_back_in_generation_is_refused() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     for again in ["on a stream", "after its restart"] {
         let mut liar = Replica::start(&clock, bundle(9, "new"));
         let (client, mut changes) = ready(builder(&clock, &[&liar])).await;
@@ -127,7 +127,7 @@ async fn a_replica_that_goes_back_in_generation_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_replica_serves_when_one_goes_back_in_generation() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replicas = three(&clock);
     let (client, mut changes) = ready(builder(&clock, &replicas.each_ref())).await;
     let first = followed(&replicas).await;
@@ -143,7 +143,7 @@ async fn another_replica_serves_when_one_goes_back_in_generation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hung_replica_is_passed_over_at_the_deadline() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replicas = three(&clock);
     replicas[0].mood(Mood::Hung);
     replicas[1].mood(Mood::Hung);
@@ -158,7 +158,7 @@ async fn a_hung_replica_is_passed_over_at_the_deadline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_falls_silent_is_given_up() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replicas = three(&clock);
     let quick = Timing {
         silence: Duration::from_millis(500),
@@ -176,7 +176,7 @@ async fn a_stream_that_falls_silent_is_given_up() {
 #[tokio::test(flavor = "multi_thread")]
 async fn where_streams_are_cut_or_held_back_the_client_polls() {
     for mood in [Mood::CutsStreams, Mood::HoldsStreams, Mood::Mute] {
-        let clock = Hand::new();
+        let clock = ManualClock::new();
         let replica = Replica::start(&clock, bundle(7, "one"));
         replica.mood(mood.clone());
         let quick = Timing {
@@ -198,7 +198,7 @@ async fn where_streams_are_cut_or_held_back_the_client_polls() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn where_streams_work_again_the_client_follows_them_again() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     replica.mood(Mood::CutsStreams);
     let quick = Timing {
@@ -245,7 +245,7 @@ impl Resolve for Names {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_address_of_a_name_is_used_and_new_ones_are_found() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut old = [7, 7].map(|g| Replica::start(&clock, bundle(g, "one")));
     let new = Replica::start(&clock, bundle(8, "two"));
     let names = Names::default();
@@ -285,7 +285,7 @@ async fn every_address_of_a_name_is_used_and_new_ones_are_found() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replicas_killed_in_turn_never_take_the_client_back_nor_out() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut replicas = three(&clock);
     let (client, mut changes) = ready(builder(&clock, &replicas.each_ref())).await;
     let mut newest = Position(7);
@@ -336,7 +336,7 @@ impl Resolve for Localhost {
 async fn a_replica_has_to_show_a_certificate_of_the_authority_for_its_name() {
     let [ca, certificate, key] = certificates();
     let [other_ca, ..] = certificates();
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let tls = Some((certificate, key));
     let replica = Replica::start_with_tls(&clock, bundle(7, "one"), tls);
     let client = |url: &str, ca: &[u8]| {

@@ -11,8 +11,8 @@ use evermint_client::{Error, Unusable};
 use evermint_core::id::Position;
 use evermint_core::secret::Secret;
 use support::{
-    Hand, Mood, Replica, builder, bundle, bundle_until, ready, until, until_counted, until_value,
-    value, within,
+    ManualClock, Mood, Replica, builder, bundle, bundle_until, ready, until, until_counted,
+    until_value, value, within,
 };
 use tonic::Code;
 
@@ -21,7 +21,7 @@ const HOUR: u64 = 60 * MINUTE;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routes_and_environment_are_there_once_it_is_ready() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     let client = builder(&clock, &[&replica]).build().unwrap();
     assert!(!client.snapshot().is_ready());
@@ -47,7 +47,7 @@ async fn routes_and_environment_are_there_once_it_is_ready() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_change_reaches_every_subscriber_and_the_newest_is_enough() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     let (client, mut changes) = ready(builder(&clock, &[&replica])).await;
     let mut slow = client.subscribe();
@@ -64,7 +64,7 @@ async fn a_change_reaches_every_subscriber_and_the_newest_is_enough() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_ends_by_the_cluster_clock_whatever_the_wall_clock_says() {
     // The cluster clock is in the year 2001, unlike this machine's wall clock.
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let end = clock.now() + HOUR;
     let replica = Replica::start(&clock, bundle_until(7, "one", Some(end)));
     let (client, _) =
@@ -82,7 +82,7 @@ async fn a_value_ends_by_the_cluster_clock_whatever_the_wall_clock_says() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_stays_usable_while_nobody_serves_until_it_is_stale() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let mut replica = Replica::start(&clock, bundle(7, "one"));
     replica.staleness(MINUTE);
     let (client, mut changes) = ready(builder(&clock, &[&replica])).await;
@@ -109,7 +109,7 @@ async fn a_value_stays_usable_while_nobody_serves_until_it_is_stale() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_sandbox_has_nothing_and_a_new_one_of_its_name_has_its_own() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     let (client, mut changes) = ready(builder(&clock, &[&replica])).await;
     replica.delete_sandbox();
@@ -125,7 +125,7 @@ async fn a_deleted_sandbox_has_nothing_and_a_new_one_of_its_name_has_its_own() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_not_found_that_no_gateway_said_takes_nothing_away() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     let (client, mut changes) = ready(builder(&clock, &[&replica])).await;
     replica.mood(Mood::Refuses(Code::NotFound, "somebody-else"));
@@ -138,7 +138,7 @@ async fn a_not_found_that_no_gateway_said_takes_nothing_away() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_token_is_told_and_a_renewed_one_is_used() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     replica.mood(Mood::Wants("new"));
     let renewed = Arc::new(AtomicBool::new(false));
@@ -172,7 +172,7 @@ async fn a_refused_token_is_told_and_a_renewed_one_is_used() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_ends_with_its_token_is_opened_anew_with_the_next_one() {
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "one"));
     let renewed = Arc::new(AtomicBool::new(false));
     let source = {
@@ -205,7 +205,7 @@ async fn a_stream_that_ends_with_its_token_is_opened_anew_with_the_next_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn readers_never_see_half_an_update_nor_an_older_one() {
     const LAST: u64 = 300;
-    let clock = Hand::new();
+    let clock = ManualClock::new();
     let replica = Replica::start(&clock, bundle(7, "7"));
     let (client, mut changes) = ready(builder(&clock, &[&replica])).await;
     let done = Arc::new(AtomicBool::new(false));

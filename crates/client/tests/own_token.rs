@@ -10,7 +10,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use evermint_client::{Client, Renewals};
-use support::{Hand, Mood, Replica, builder, bundle, ready, until_counted, until_seen, within};
+use support::{
+    ManualClock, Mood, Replica, builder, bundle, ready, until_counted, until_seen, within,
+};
 use tempfile::TempDir;
 use tonic::Code;
 
@@ -19,7 +21,12 @@ const RENEWAL: u64 = 48 * 60_000 + 1_000;
 /// Longer than the backoff after a failure.
 const RETRY: u64 = 11_000;
 
-async fn start(clock: &Arc<Hand>, replica: &Replica, path: &Path, renewals: Renewals) -> Client {
+async fn start(
+    clock: &Arc<ManualClock>,
+    replica: &Replica,
+    path: &Path,
+    renewals: Renewals,
+) -> Client {
     let builder = builder(clock, &[replica]).sandbox_token_file(path, renewals);
     ready(builder).await.0
 }
@@ -31,7 +38,7 @@ fn holds(path: &Path, token: &str) -> bool {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_file_is_written_only_if_that_is_asked_for() {
     for (renewals, expected) in [(Renewals::InMemory, "t0"), (Renewals::InFile, "t1")] {
-        let (clock, dir) = (Hand::new(), TempDir::new().unwrap());
+        let (clock, dir) = (ManualClock::new(), TempDir::new().unwrap());
         let replica = Replica::start(&clock, bundle(7, "one"));
         let path = dir.path().join("token");
         fs::write(&path, "t0").unwrap();
@@ -55,7 +62,7 @@ async fn the_file_is_written_only_if_that_is_asked_for() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_goes_on_from_the_file_that_another_one_kept() {
-    let (clock, dir) = (Hand::new(), TempDir::new().unwrap());
+    let (clock, dir) = (ManualClock::new(), TempDir::new().unwrap());
     let replica = Replica::start(&clock, bundle(7, "one"));
     let path = dir.path().join("token");
     fs::write(&path, " t0\n").unwrap();
@@ -70,7 +77,7 @@ async fn a_client_goes_on_from_the_file_that_another_one_kept() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replaced_token_file_is_read_once_the_token_is_refused() {
-    let (clock, dir) = (Hand::new(), TempDir::new().unwrap());
+    let (clock, dir) = (ManualClock::new(), TempDir::new().unwrap());
     let replica = Replica::start(&clock, bundle(7, "one"));
     let path = dir.path().join("token");
     fs::write(&path, "t0").unwrap();
@@ -91,7 +98,7 @@ async fn a_replaced_token_file_is_read_once_the_token_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_cannot_be_written_stops_nothing_and_is_written_later() {
-    let (clock, dir) = (Hand::new(), TempDir::new().unwrap());
+    let (clock, dir) = (ManualClock::new(), TempDir::new().unwrap());
     let replica = Replica::start(&clock, bundle(7, "one"));
     replica.mood(Mood::Hung);
     let path = dir.path().join("gone/token");
@@ -117,7 +124,7 @@ async fn a_file_that_cannot_be_written_stops_nothing_and_is_written_later() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_that_is_not_there_yet_is_waited_for() {
-    let (clock, dir) = (Hand::new(), TempDir::new().unwrap());
+    let (clock, dir) = (ManualClock::new(), TempDir::new().unwrap());
     let replica = Replica::start(&clock, bundle(7, "one"));
     let path = dir.path().join("token");
     let builder = builder(&clock, &[&replica]).sandbox_token_file(&path, Renewals::InMemory);

@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_client::Binding;
 use evermint_client::placeholder::{
-    ALIAS, Body, PREFIX, Placeholders, ResolveError, SecretVariable,
+    ALIAS, BodyFormat, PREFIX, Placeholders, ResolveError, SecretVariable,
 };
 use evermint_core::id::Generation;
 use evermint_core::profile::Auth;
@@ -499,44 +499,54 @@ fn a_body_is_rewritten_only_where_the_endpoint_asks_for_it() {
     for (target, kind, body, expected) in [
         (
             "/login",
-            Body::Json,
+            BodyFormat::Json,
             format!(r#"{{"a":"{key}"}}"#),
             ok(r#"{"a":"k\"1"}"#),
         ),
         (
             "/login",
-            Body::Json,
+            BodyFormat::Json,
             format!(r#"{{"a":"x {key}!"}}"#),
             ok(r#"{"a":"x k\"1!"}"#),
         ),
         (
             "/login",
-            Body::Form,
+            BodyFormat::Form,
             format!("u=a+b&p={key}"),
             ok("u=a+b&p=k%221"),
         ),
         (
             "/login",
-            Body::Text,
+            BodyFormat::Text,
             format!("p: {key}\r\n"),
             ok("p: k\"1\r\n"),
         ),
         (
             "/login",
-            Body::Form,
+            BodyFormat::Form,
             format!("p=a{key}"),
             Err(ResolveError::Misplaced),
         ),
-        ("/login", Body::Json, format!("{PREFIX}v7_OTHER"), wrong()),
         (
             "/login",
-            Body::Json,
+            BodyFormat::Json,
+            format!("{PREFIX}v7_OTHER"),
+            wrong(),
+        ),
+        (
+            "/login",
+            BodyFormat::Json,
             format!("x-{ALIAS}KEY"),
             Err(ResolveError::Misplaced),
         ),
-        ("/login", Body::Json, "nothing".to_owned(), ok("nothing")),
+        (
+            "/login",
+            BodyFormat::Json,
+            "nothing".to_owned(),
+            ok("nothing"),
+        ),
         // This is normal text, for example a quotation of the environment.
-        ("/chat", Body::Json, key.clone(), ok(&key)),
+        ("/chat", BodyFormat::Json, key.clone(), ok(&key)),
     ] {
         let resolver = all.resolver("api.example", 443, target, Some(NOW)).unwrap();
         let found = resolver
@@ -545,14 +555,14 @@ fn a_body_is_rewritten_only_where_the_endpoint_asks_for_it() {
         assert_eq!(found, expected, "{target} {body}");
     }
     for (content_type, kind) in [
-        ("application/json; charset=utf-8", Some(Body::Json)),
-        ("application/problem+json", Some(Body::Json)),
-        ("Application/X-WWW-Form-URLencoded", Some(Body::Form)),
-        ("text/plain", Some(Body::Text)),
+        ("application/json; charset=utf-8", Some(BodyFormat::Json)),
+        ("application/problem+json", Some(BodyFormat::Json)),
+        ("Application/X-WWW-Form-URLencoded", Some(BodyFormat::Form)),
+        ("text/plain", Some(BodyFormat::Text)),
         ("application/octet-stream", None),
         ("", None),
     ] {
-        assert_eq!(Body::of(content_type), kind, "{content_type}");
+        assert_eq!(BodyFormat::of(content_type), kind, "{content_type}");
     }
 }
 
@@ -645,7 +655,7 @@ fn nothing_leaks(
     path: &str,
     text: &[u8],
     now: Option<UnixMs>,
-    kind: Body,
+    kind: BodyFormat,
 ) {
     let Ok(resolver) = all.resolver(host, port, path, now) else {
         return;
@@ -691,7 +701,7 @@ fn fuzz_a_placeholder_resolves_where_it_may_and_nowhere_else() {
         let path = String::from_utf8_lossy(parts.next().unwrap_or_default());
         let text = parts.next().unwrap_or_default();
         for host in ["api.example", "a.minted.example", "evil.test"] {
-            for kind in [Body::Json, Body::Form, Body::Text] {
+            for kind in [BodyFormat::Json, BodyFormat::Form, BodyFormat::Text] {
                 nothing_leaks(&all, (host, 443), &path, text, Some(NOW), kind);
             }
         }
@@ -710,7 +720,7 @@ proptest! {
         path in bytes(),
         text in bytes(),
         now in prop::sample::select(vec![None, Some(NOW), Some(LATER)]),
-        kind in prop::sample::select(vec![Body::Json, Body::Form, Body::Text]),
+        kind in prop::sample::select(vec![BodyFormat::Json, BodyFormat::Form, BodyFormat::Text]),
     ) {
         let path = format!("/v1/{}", String::from_utf8_lossy(&path));
         nothing_leaks(&world(), (host, port), &path, &text, now, kind);

@@ -21,7 +21,7 @@ pub const JOIN_TOKEN_LIFETIME_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The cluster CA, which signs the certificates of all replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Authority {
+pub struct ClusterCa {
     /// The CA certificate in DER.
     pub certificate: Vec<u8>,
     /// The private key in PKCS #8.
@@ -30,22 +30,22 @@ pub struct Authority {
     pub since: UnixMs,
     /// The change to another CA, while both are trusted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub change: Option<AuthorityChange>,
+    pub change: Option<CaChange>,
 }
 
 /// The change from one cluster CA to another. Each step waits until all replicas have applied the one before, so every
 /// replica always trusts the certificates of the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AuthorityChange {
+pub struct CaChange {
     /// The log position of the newest step.
     pub position: Position,
     /// How far the change has progressed.
-    pub step: AuthorityStep,
+    pub step: CaStep,
 }
 
 /// A step of the change to another cluster CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AuthorityStep {
+pub enum CaStep {
     /// The next CA is trusted, and does not sign yet.
     Next {
         /// The CA certificate in DER.
@@ -60,11 +60,11 @@ pub enum AuthorityStep {
     },
 }
 
-impl Authority {
+impl ClusterCa {
     /// The certificates of all trusted CAs; the first one signs.
     pub fn trusted(&self) -> impl Iterator<Item = &[u8]> {
         let other = self.change.as_ref().map(|change| match &change.step {
-            AuthorityStep::Next { certificate, .. } | AuthorityStep::Former { certificate } => {
+            CaStep::Next { certificate, .. } | CaStep::Former { certificate } => {
                 certificate.as_slice()
             }
         });

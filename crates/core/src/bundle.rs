@@ -177,7 +177,7 @@ impl Affected {
                 | Key::Audit(_)
                 | Key::Answer(_)
                 | Key::SigningKey(_)
-                | Key::Authority
+                | Key::ClusterCa
                 | Key::JoinToken(_)
                 | Key::Revocation(_)
                 | Key::Client(_) => {}

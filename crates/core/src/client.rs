@@ -34,7 +34,7 @@ pub mod limit {
 
 /// A program that reads live tokens over HTTP.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Client {
+pub struct OAuthClient {
     /// The unique id: the `client_id` of OAuth.
     pub id: ClientId,
     /// The scope of its name, and the workspace of its providers.
@@ -135,7 +135,7 @@ impl ClientSecret {
     }
 }
 
-impl Client {
+impl OAuthClient {
     /// Whether `secret` is valid for the client at `now`. Compares in constant time.
     pub fn has_secret(&self, secret: &[u8], now: UnixMs) -> bool {
         let ClientAuthMethod::Secrets(secrets) = &self.config.login else {
@@ -172,8 +172,8 @@ impl Client {
 mod tests {
     use super::*;
 
-    fn client(login: ClientAuthMethod, networks: &[&str]) -> Client {
-        Client {
+    fn client(login: ClientAuthMethod, networks: &[&str]) -> OAuthClient {
+        OAuthClient {
             id: ClientId(1),
             workspace: Workspace::default_workspace(),
             name: Name::new("ci").unwrap(),

@@ -87,7 +87,8 @@ pub enum Command {
     MintEarly(MintEarly),
 
     // Joining a cluster that has a CA.
-    AddAuthority(AddAuthority),
+    #[serde(rename = "AddAuthority")]
+    AddClusterCa(AddClusterCa),
     CreateJoinToken(CreateJoinToken),
     AdmitReplica(AdmitReplica),
 
@@ -104,7 +105,8 @@ pub enum Command {
     Reseal(Reseal),
 
     // The audit trail.
-    RecordRefusals(RecordRefusals),
+    #[serde(rename = "RecordRefusals")]
+    RecordDeniedCalls(RecordDeniedCalls),
     RecordAccess(RecordAccess),
 
     // Upgrades.
@@ -123,8 +125,10 @@ pub enum Command {
     ChooseVoters(ChooseVoters),
 
     // Replacing keys.
-    ReplaceAuthority(ReplaceAuthority),
-    AdvanceAuthority(AdvanceAuthority),
+    #[serde(rename = "ReplaceAuthority")]
+    ReplaceClusterCa(ReplaceClusterCa),
+    #[serde(rename = "AdvanceAuthority")]
+    AdvanceClusterCa(AdvanceClusterCa),
     RecordRenewal(RecordRenewal),
 
     #[cfg(feature = "next-version")]
@@ -173,7 +177,7 @@ impl Command {
             Self::AddSigningKey(_) => "add-signing-key",
             Self::RevokeSandboxTokens(_) => "revoke-sandbox-tokens",
             Self::MintEarly(_) => "mint-early",
-            Self::AddAuthority(_) => "add-authority",
+            Self::AddClusterCa(_) => "add-authority",
             Self::CreateJoinToken(_) => "create-join-token",
             Self::AdmitReplica(_) => "admit-replica",
             Self::RevokeProvider(_) => "revoke-provider",
@@ -184,7 +188,7 @@ impl Command {
             Self::AddDataKey(_) => "add-data-key",
             Self::RewrapDataKeys(_) => "rewrap-data-keys",
             Self::Reseal(_) => "reseal",
-            Self::RecordRefusals(_) => "record-refusals",
+            Self::RecordDeniedCalls(_) => "record-refusals",
             Self::RecordAccess(_) => "record-access",
             Self::RaiseFeatureLevel(_) => "raise-feature-level",
             Self::CreateClient(_) => "create-client",
@@ -193,8 +197,8 @@ impl Command {
             Self::RecordTokenRead(_) => "record-token-read",
             Self::CorrectClock(_) => "correct-clock",
             Self::ChooseVoters(_) => "choose-voters",
-            Self::ReplaceAuthority(_) => "replace-authority",
-            Self::AdvanceAuthority(_) => "advance-authority",
+            Self::ReplaceClusterCa(_) => "replace-authority",
+            Self::AdvanceClusterCa(_) => "advance-authority",
             Self::RecordRenewal(_) => "record-renewal",
             #[cfg(feature = "next-version")]
             Self::SetNext(_) => "set-next",
@@ -371,17 +375,20 @@ pub enum Refusal {
     Voided,
     /// The cluster already has a CA.
     #[error("the cluster already has a certificate authority")]
-    AuthorityExists,
+    #[serde(rename = "AuthorityExists")]
+    ClusterCaExists,
     /// The cluster CA is being replaced.
     #[error(
         "the cluster's certificate authority is being replaced; `evermint keys status` shows what it waits for"
     )]
-    AuthorityChanges,
+    #[serde(rename = "AuthorityChanges")]
+    ClusterCaChanges,
     /// The cluster has no CA.
     #[error(
         "the cluster has no certificate authority of its own, so replicas join without a token"
     )]
-    NoAuthority,
+    #[serde(rename = "NoAuthority")]
+    NoClusterCa,
     /// The request has no join token.
     #[error("a join token is required; create one with `evermint cluster join-token`")]
     JoinTokenNeeded,

@@ -6,7 +6,7 @@
 use crate::audit::Origin;
 use crate::command::{
     AbandonTicket, ClaimRevocation, Command, CommitMint, FailMint, GrantTicket, Proposal,
-    RecordRefusals,
+    RecordDeniedCalls,
 };
 use crate::credential::Phase;
 use crate::id::{CredentialId, ReplicaId, TicketId};
@@ -53,7 +53,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::Reseal(_)
         | Command::RaiseFeatureLevel(_)
         | Command::CorrectClock(_)
-        | Command::AdvanceAuthority(_) => AllowedSender::Leader,
+        | Command::AdvanceClusterCa(_) => AllowedSender::Leader,
 
         Command::GrantTicket(GrantTicket { owner, .. })
         | Command::ClaimRevocation(ClaimRevocation { owner, .. }) => AllowedSender::Replica(*owner),
@@ -69,11 +69,11 @@ fn source(command: &Command) -> AllowedSender<'_> {
 
         Command::RegisterReplica(_)
         | Command::AdmitReplica(_)
-        | Command::AddAuthority(_)
+        | Command::AddClusterCa(_)
         | Command::AddSigningKey(_)
         | Command::MintEarly(_)
         | Command::SettleRevocation(_)
-        | Command::RecordRefusals(_) => AllowedSender::Member,
+        | Command::RecordDeniedCalls(_) => AllowedSender::Member,
 
         #[cfg(feature = "next-version")]
         Command::SetNext(_) => AllowedSender::ForCaller,
@@ -108,7 +108,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::DeleteClient(_)
         | Command::RecordTokenRead(_)
         | Command::AddDataKey(_)
-        | Command::ReplaceAuthority(_)
+        | Command::ReplaceClusterCa(_)
         | Command::RecordRenewal(_) => AllowedSender::ForCaller,
     }
 }
@@ -146,7 +146,7 @@ pub fn admit(
         AllowedSender::Member => None,
     };
     let recorded = match &proposal.command {
-        Command::RecordRefusals(RecordRefusals { calls }) => &calls[..],
+        Command::RecordDeniedCalls(RecordDeniedCalls { calls }) => &calls[..],
         _ => &[],
     };
     let origins = recorded.iter().map(|(origin, _)| origin);

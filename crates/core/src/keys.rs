@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::admission::{Authority, AuthorityStep};
+use crate::admission::{CaStep, ClusterCa};
 use crate::credential::{Credential, Refresh, Value};
 use crate::id::{CredentialId, CredentialKey, SigningKeyId};
 use crate::revocation::{Ended, Revocation, RevocationId, Stage, Work};
@@ -41,7 +41,8 @@ pub enum Place {
     /// The private part of a signing key.
     SigningKey(SigningKeyId),
     /// The private key of the cluster CA.
-    Authority,
+    #[serde(rename = "Authority")]
+    ClusterCa,
     /// One item of material that a revocation needs.
     RevokedMaterial {
         /// The record that stores the material.
@@ -57,7 +58,8 @@ pub enum Place {
         index: usize,
     },
     /// The private key of the CA that replaces the cluster CA.
-    NextAuthority,
+    #[serde(rename = "NextAuthority")]
+    NextClusterCa,
 }
 
 /// A secret that was sealed again with a newer data key.
@@ -193,21 +195,21 @@ fn of_signing_key(key: &SigningKey) -> (Place, &Sealed) {
     (Place::SigningKey(*id), private)
 }
 
-fn of_authority(authority: &Authority) -> impl Iterator<Item = (Place, &Sealed)> {
-    let Authority {
+fn of_authority(authority: &ClusterCa) -> impl Iterator<Item = (Place, &Sealed)> {
+    let ClusterCa {
         key,
         change,
         certificate: _,
         since: _,
     } = authority;
     let next = match change.as_ref().map(|change| &change.step) {
-        Some(AuthorityStep::Next {
+        Some(CaStep::Next {
             key,
             certificate: _,
-        }) => Some((Place::NextAuthority, key)),
-        Some(AuthorityStep::Former { certificate: _ }) | None => None,
+        }) => Some((Place::NextClusterCa, key)),
+        Some(CaStep::Former { certificate: _ }) | None => None,
     };
-    [(Place::Authority, key)].into_iter().chain(next)
+    [(Place::ClusterCa, key)].into_iter().chain(next)
 }
 
 fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Sealed)> {

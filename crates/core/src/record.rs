@@ -36,7 +36,8 @@ pub enum Key {
     SigningKey(SigningKeyId),
     /// An imported profile.
     Profile(Scope, ProfileId),
-    Authority,
+    #[serde(rename = "Authority")]
+    ClusterCa,
     JoinToken(JoinTokenId),
     Revocation(RevocationId),
     Client(ClientId),

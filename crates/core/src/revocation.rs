@@ -33,7 +33,7 @@ pub const OPEN_MAX: usize = 1024;
 pub const ENDED_MAX: usize = 256;
 
 /// First backoff in milliseconds; doubles with each attempt.
-const PAUSE_MS: u64 = 2_000;
+const BACKOFF_MS: u64 = 2_000;
 
 /// Identifies a revocation by its credential and the command that requested it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -192,8 +192,8 @@ impl Work {
     }
 
     /// The backoff after a failed attempt, in milliseconds.
-    pub fn pause_ms(&self, retry_after_ms: Option<u64>) -> u64 {
+    pub fn backoff_ms(&self, retry_after_ms: Option<u64>) -> u64 {
         let doublings = self.tries.saturating_sub(1).min(TRIES_MAX);
-        (PAUSE_MS << doublings).max(retry_after_ms.unwrap_or(0))
+        (BACKOFF_MS << doublings).max(retry_after_ms.unwrap_or(0))
     }
 }

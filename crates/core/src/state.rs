@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::admission::{Authority, JoinToken, JoinTokenId};
+use crate::admission::{ClusterCa, JoinToken, JoinTokenId};
 use crate::audit::{AuditRecord, Link, Trail};
-use crate::client::Client;
+use crate::client::OAuthClient;
 use crate::command::Answer;
 use crate::credential::Credential;
 use crate::id::{
@@ -66,13 +66,13 @@ pub struct State {
     /// Imported profiles. Built-in ones are not part of the state.
     pub profiles: OrdMap<(Scope, ProfileId), Arc<CustomProfile>>,
     /// The cluster CA, if there is one.
-    pub authority: Option<Arc<Authority>>,
+    pub authority: Option<Arc<ClusterCa>>,
     /// Join tokens for new replicas.
     pub join_tokens: OrdMap<JoinTokenId, Arc<JoinToken>>,
     /// Open and ended revocations.
     pub revocations: OrdMap<RevocationId, Arc<Revocation>>,
     /// All OAuth clients.
-    pub clients: OrdMap<ClientId, Arc<Client>>,
+    pub clients: OrdMap<ClientId, Arc<OAuthClient>>,
 
     // Indexes, calculated from the maps above and never stored.
     pub(crate) provider_names: OrdMap<(Workspace, Name), ProviderId>,
@@ -230,7 +230,7 @@ impl State {
     }
 
     /// An OAuth client by name.
-    pub fn client_named(&self, workspace: &Workspace, name: &Name) -> Option<&Arc<Client>> {
+    pub fn client_named(&self, workspace: &Workspace, name: &Name) -> Option<&Arc<OAuthClient>> {
         let mut clients = self.clients.values();
         clients.find(|c| c.name == *name && c.workspace == *workspace)
     }
@@ -346,7 +346,7 @@ impl State {
                 .profiles
                 .get(&(scope.clone(), id.clone()))
                 .map(|v| bytes(v.as_ref())),
-            Key::Authority => self.authority.as_ref().map(|v| bytes(v.as_ref())),
+            Key::ClusterCa => self.authority.as_ref().map(|v| bytes(v.as_ref())),
             Key::JoinToken(id) => self.join_tokens.get(id).map(|v| bytes(v.as_ref())),
             Key::Revocation(id) => self.revocations.get(id).map(|v| bytes(v.as_ref())),
             Key::Client(id) => self.clients.get(id).map(|v| bytes(v.as_ref())),
@@ -378,7 +378,7 @@ impl State {
                     .cloned()
                     .map(|(scope, id)| Key::Profile(scope, id)),
             )
-            .chain(self.authority.iter().map(|_| Key::Authority))
+            .chain(self.authority.iter().map(|_| Key::ClusterCa))
             .chain(self.join_tokens.keys().map(|id| Key::JoinToken(*id)))
             .chain(self.revocations.keys().cloned().map(Key::Revocation))
             .chain(self.clients.keys().map(|id| Key::Client(*id)))
@@ -465,7 +465,7 @@ impl State {
                 self.profiles
                     .insert((scope.clone(), id.clone()), Arc::new(read(key, bytes)?));
             }
-            Key::Authority => {
+            Key::ClusterCa => {
                 self.authority = Some(Arc::new(read(key, bytes)?));
             }
             Key::JoinToken(id) => {

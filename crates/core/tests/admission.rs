@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use evermint_core::admission::{BadJoinToken, JOIN_TOKENS_MAX, JoinTokenId};
 use evermint_core::command::{
-    AddAuthority, AdmitReplica, AdvanceAuthority, Command, CreateJoinToken, Done, Outcome, Refusal,
-    RegisterReplica, RemoveReplica, ReplaceAuthority,
+    AddClusterCa, AdmitReplica, AdvanceClusterCa, Command, CreateJoinToken, Done, Outcome, Refusal,
+    RegisterReplica, RemoveReplica, ReplaceClusterCa,
 };
 use evermint_core::id::{InstallationId, Position, ReplicaId};
 use evermint_core::keys;
@@ -23,7 +23,7 @@ fn world() -> World {
 }
 
 fn add_authority(certificate: u8) -> Command {
-    Command::AddAuthority(AddAuthority {
+    Command::AddClusterCa(AddClusterCa {
         certificate: vec![certificate],
         key: sealed("key"),
     })
@@ -73,9 +73,9 @@ fn closed() -> World {
 #[test]
 fn a_cluster_has_one_authority() {
     let mut w = world();
-    assert_eq!(w.propose(create(1)), Err(Refusal::NoAuthority));
+    assert_eq!(w.propose(create(1)), Err(Refusal::NoClusterCa));
     assert_eq!(w.propose(add_authority(1)), Ok(Done::Ok));
-    assert_eq!(w.propose(add_authority(2)), Err(Refusal::AuthorityExists));
+    assert_eq!(w.propose(add_authority(2)), Err(Refusal::ClusterCaExists));
     assert_eq!(w.state.authority.as_ref().unwrap().certificate, [1]);
 }
 
@@ -83,12 +83,12 @@ fn a_cluster_has_one_authority() {
 fn another_authority_is_trusted_before_it_signs_and_until_nothing_of_the_former_is_in_use() {
     let mut w = world();
     let replace = |certificate| {
-        Command::ReplaceAuthority(ReplaceAuthority {
+        Command::ReplaceClusterCa(ReplaceClusterCa {
             certificate: vec![certificate],
             key: sealed("next"),
         })
     };
-    assert_eq!(w.propose(replace(2)), Err(Refusal::NoAuthority));
+    assert_eq!(w.propose(replace(2)), Err(Refusal::NoClusterCa));
     w.done(add_authority(1));
     w.done(create(1));
     let trusted = |w: &World| -> Vec<u8> {
@@ -104,8 +104,8 @@ fn another_authority_is_trusted_before_it_signs_and_until_nothing_of_the_former_
     w.done(replace(2));
     assert_eq!(trusted(&w), [1, 2], "the first one signs");
     assert!(w.state.join_tokens.is_empty(), "they name the old one");
-    assert_eq!(w.propose(create(2)), Err(Refusal::AuthorityChanges));
-    assert_eq!(w.propose(replace(3)), Err(Refusal::AuthorityChanges));
+    assert_eq!(w.propose(create(2)), Err(Refusal::ClusterCaChanges));
+    assert_eq!(w.propose(replace(3)), Err(Refusal::ClusterCaChanges));
     assert_eq!(keys::sealed(&w.state).count(), 2 + secrets(&world()));
     let begun = position(&w);
     // A late repetition of a step changes nothing.
@@ -114,12 +114,12 @@ fn another_authority_is_trusted_before_it_signs_and_until_nothing_of_the_former_
         (begun, true, &[2, 1]),
         (begun, false, &[2, 1]),
     ] {
-        let advanced = w.propose(Command::AdvanceAuthority(AdvanceAuthority { position: at }));
+        let advanced = w.propose(Command::AdvanceClusterCa(AdvanceClusterCa { position: at }));
         assert_eq!(advanced, Ok(Done::Changed(done)));
         assert_eq!(trusted(&w), expected);
     }
     let position = position(&w);
-    w.done(Command::AdvanceAuthority(AdvanceAuthority { position }));
+    w.done(Command::AdvanceClusterCa(AdvanceClusterCa { position }));
     assert_eq!(trusted(&w), [2]);
     w.done(create(3));
     w.done(replace(4));

@@ -4,7 +4,7 @@
 
 mod support;
 
-use evermint_core::client::{Client, ClientAuthMethod, ClientBinding, ClientSecret};
+use evermint_core::client::{ClientAuthMethod, ClientBinding, ClientSecret, OAuthClient};
 use evermint_core::command::{
     Command, CreateClient, DeleteClient, DeleteProvider, Done, Kind, Refusal, RotateClientSecret,
 };
@@ -18,7 +18,7 @@ fn world() -> World {
     w
 }
 
-fn client(w: &World) -> &Client {
+fn client(w: &World) -> &OAuthClient {
     &w.state.clients[&ClientId(1)]
 }
 

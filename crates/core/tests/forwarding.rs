@@ -4,7 +4,7 @@
 mod support;
 
 use evermint_core::audit::{Origin, RefusedCalls};
-use evermint_core::command::{AssignShards, Command, Proposal, RecordRefusals};
+use evermint_core::command::{AssignShards, Command, Proposal, RecordDeniedCalls};
 use evermint_core::forwarding::{NotAdmitted, admit};
 use evermint_core::id::{ReplicaId, RequestId, ShardId};
 use evermint_core::mint::FailureClass;
@@ -35,7 +35,7 @@ fn a_replica_proposes_for_itself_and_for_its_own_callers() {
     let mut w = World::new(ReplayPolicy::Strict);
     w.done(w.claim(1));
     let refusals = |replica| {
-        Command::RecordRefusals(RecordRefusals {
+        Command::RecordDeniedCalls(RecordDeniedCalls {
             calls: vec![(
                 caller(replica),
                 RefusedCalls {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::admission::JoinTokenId;
 use evermint_core::command::{
-    AddAuthority, AddDataKey, AddSigningKey, Command, ConfigureRefresh, CreateJoinToken,
+    AddClusterCa, AddDataKey, AddSigningKey, Command, ConfigureRefresh, CreateJoinToken,
     CreateSandbox, DeleteRoute, Done, ImportProfiles, Outcome, Refusal, Reseal, RevokeValue,
     RewrapDataKeys, SetRoute,
 };
@@ -255,7 +255,7 @@ fn kind(key: &Key) -> usize {
         Key::Answer(_) => 10,
         Key::SigningKey(_) => 11,
         Key::Profile(..) => 12,
-        Key::Authority => 13,
+        Key::ClusterCa => 13,
         Key::JoinToken(_) => 14,
         Key::Revocation(_) => 15,
         Key::Client(_) => 16,
@@ -320,7 +320,7 @@ fn full() -> World {
         scope: Scope::Platform,
         profiles: vec![profile("mine")],
     }));
-    w.done(Command::AddAuthority(AddAuthority {
+    w.done(Command::AddClusterCa(AddClusterCa {
         certificate: vec![1],
         key: sealed(SECRET),
     }));

@@ -11,9 +11,9 @@ use evermint_core::bundle;
 use evermint_core::command::{
     AddSigningKey, AssignShards, AttachProvider, Bootstrap, ChangeSettings, ChooseVoters, Command,
     ConfigureRefresh, CreateSandbox, DeleteProvider, DeleteRefresh, DeleteRoute, DeleteSandbox,
-    DetachProvider, Done, Kind, Proposal, RecordRefusals, RecordRenewal, Refusal, RegisterReplica,
-    RemoveReplica, ReplaceMaterial, RevokeSandboxTokens, RotateCredential, SetRoute, StaticValue,
-    UpdateProvider,
+    DetachProvider, Done, Kind, Proposal, RecordDeniedCalls, RecordRenewal, Refusal,
+    RegisterReplica, RemoveReplica, ReplaceMaterial, RevokeSandboxTokens, RotateCredential,
+    SetRoute, StaticValue, UpdateProvider,
 };
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
@@ -605,7 +605,7 @@ fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
     };
     let before = world.state.meta.audit_head.number;
     let calls = vec![call("a"), call(&"x".repeat(TEXT_MAX + 1)), call("b")];
-    world.done(Command::RecordRefusals(RecordRefusals { calls }));
+    world.done(Command::RecordDeniedCalls(RecordDeniedCalls { calls }));
     let records: Vec<_> = world.state.audit.range(before + 1..).collect();
     let who: Vec<_> = records
         .iter()
@@ -613,7 +613,7 @@ fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
         .collect();
     assert_eq!(who, ["a", "b"]);
     let calls = vec![call("a"); REFUSED_MAX + 1];
-    let refused = world.propose(Command::RecordRefusals(RecordRefusals { calls }));
+    let refused = world.propose(Command::RecordDeniedCalls(RecordDeniedCalls { calls }));
     assert!(matches!(refused, Err(Refusal::TooMany { .. })));
 }
 

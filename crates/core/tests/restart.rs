@@ -7,7 +7,7 @@ mod support;
 use evermint_core::admission::JoinTokenId;
 use evermint_core::apply::{Restart, Restarted, restart};
 use evermint_core::command::{
-    AddAuthority, AssignShards, Command, CreateJoinToken, Done, Refusal, RotateCredential,
+    AddClusterCa, AssignShards, Command, CreateJoinToken, Done, Refusal, RotateCredential,
 };
 use evermint_core::credential::Verdict;
 use evermint_core::id::*;
@@ -100,7 +100,7 @@ fn the_journal_of_the_survivor_settles_its_own_mints() {
 #[test]
 fn ids_and_join_tokens_of_the_lost_cluster_are_not_used_again() {
     let mut w = saved(Strategy::OAuth2ClientCredentials, ReplayPolicy::Safe);
-    w.done(Command::AddAuthority(AddAuthority {
+    w.done(Command::AddClusterCa(AddClusterCa {
         certificate: vec![1],
         key: sealed("k"),
     }));

@@ -43,12 +43,12 @@ pub(crate) struct Observed {
 }
 
 /// The replica, as soon as it has started.
-type Shared = Arc<OnceLock<Observed>>;
+type ObservedSlot = Arc<OnceLock<Observed>>;
 
 /// The running listener. When it is dropped, it closes all connections, which use the replica.
 pub(crate) struct Admin {
     address: SocketAddr,
-    replica: Shared,
+    replica: ObservedSlot,
     _open: DropGuard,
 }
 
@@ -59,7 +59,7 @@ impl Admin {
     /// If the address of the listener is unknown.
     pub(crate) fn start(listener: TcpListener) -> Result<Self> {
         let address = listener.local_addr().context("the admin address")?;
-        let replica = Shared::default();
+        let replica = ObservedSlot::default();
         let closed = CancellationToken::new();
         let router = Router::new()
             .route("/livez", get(|| async { "ok\n" }))
@@ -95,7 +95,7 @@ impl Admin {
     }
 }
 
-type ObservedReplica = State<Shared>;
+type ObservedReplica = State<ObservedSlot>;
 
 async fn ready(State(replica): ObservedReplica) -> Response {
     answer(

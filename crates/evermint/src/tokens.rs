@@ -22,9 +22,9 @@ use crate::gateways::{ClientArgs, is_loopback};
 const CONNECT: Duration = Duration::from_secs(1);
 /// Time for one request to one replica, without the time that it may wait for a change.
 const ATTEMPT: Duration = Duration::from_secs(3);
-/// Pauses after no replica had a token; each is twice as long as the one before.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Backoffs after no replica had a token; each is twice as long as the one before.
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// Longest answer in bytes.
 const ANSWER_MAX: usize = 256 << 10;
 
@@ -215,7 +215,7 @@ impl TokenReader {
     /// Reads the token from one replica after the other, until one has it or the deadline has passed.
     pub async fn read(&self) -> Result<FetchedToken> {
         let end = Instant::now() + self.deadline;
-        let (mut pause, mut refused) = (PAUSE_MIN, false);
+        let (mut backoff, mut refused) = (BACKOFF_MIN, false);
         loop {
             let mut misses = Vec::new();
             for _ in &self.urls {
@@ -230,12 +230,12 @@ impl TokenReader {
             let answered = misses.iter().filter(|miss| miss.status.is_some());
             let mut answered = answered.peekable();
             let all_refuse = answered.peek().is_some() && answered.all(TokenReadError::is_refusal);
-            if (all_refuse && refused) || Instant::now() + pause >= end {
+            if (all_refuse && refused) || Instant::now() + backoff >= end {
                 return Err(explained(&misses));
             }
             refused = all_refuse;
-            sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            sleep(backoff).await;
+            backoff = (backoff * 2).min(BACKOFF_MAX);
         }
     }
 

@@ -8,7 +8,7 @@ pub enum Bug {
     /// Ignores a ticket while its owner is being replaced.
     NoTicketCheck,
     /// Answers readers who have seen newer data than the replica has.
-    NoFence,
+    NoReadBarrier,
     /// Serves values after their expiry.
     NoExpiry,
 }
@@ -18,7 +18,7 @@ impl Bug {
     pub const ALL: [Self; 4] = [
         Self::AckBeforeFlush,
         Self::NoTicketCheck,
-        Self::NoFence,
+        Self::NoReadBarrier,
         Self::NoExpiry,
     ];
 
@@ -27,7 +27,7 @@ impl Bug {
         match self {
             Self::AckBeforeFlush => "ack-before-flush",
             Self::NoTicketCheck => "no-ticket-check",
-            Self::NoFence => "no-fence",
+            Self::NoReadBarrier => "no-read-barrier",
             Self::NoExpiry => "no-expiry",
         }
     }

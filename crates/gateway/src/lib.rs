@@ -39,7 +39,7 @@ pub use auth::authenticate::AdminToken;
 pub use auth::caller::{AuthMethod, Caller, Operator};
 pub use auth::jwks::KEEP as OIDC_KEYS_KEPT;
 pub use auth::oidc::Oidc;
-pub use auth::policy::{AllowedCallers, METHODS, Method, RoleScope};
+pub use auth::policy::{AllowedCallers, METHODS, MethodPolicy, RoleScope};
 pub use auth::roles::{NotARule, Role as CallerRole, RoleRule, Roles};
 pub use auth::sandbox_token::SandboxClaims;
 pub use limits::bounds::Bounds;
@@ -50,4 +50,4 @@ pub use ports::{
     RaftStatus, RefreshPolicy, StoredResponses, Web,
 };
 pub use replica_state::ReadLimits;
-pub use server::{ClientCertificates, Config, Error, TlsFiles, serve};
+pub use server::{ClientCertificates, Config, ServerError, TlsFiles, serve};

@@ -181,7 +181,7 @@ pub struct MemberStatus {
     /// Log entries that it lacks.
     pub lag: Option<u64>,
     /// Age of its newest heartbeat at the leader.
-    pub last_heard: Option<Duration>,
+    pub last_contact: Option<Duration>,
     /// The newest position that it has applied.
     pub applied: Option<Position>,
     /// Its log contains nothing up to this position.

@@ -40,7 +40,7 @@ reasons! {
     AmbiguousCredential "ambiguous-credential" FailedPrecondition:
         "The request fits several credentials.",
         "Name one, as PROVIDER/KEY.";
-    AuthorityChanges "authority-changes" FailedPrecondition:
+    ClusterCaChanges "authority-changes" FailedPrecondition:
         "The certificate authority of the cluster is being replaced.",
         "Wait until `evermint keys status` shows the end.";
     BadSetting "bad-setting" InvalidArgument:
@@ -106,7 +106,7 @@ reasons! {
     NoAuditRecord "no-audit-record" FailedPrecondition:
         "Audit records cannot be exported, and `audit.required` is set.",
         "Repair the target of `audit.export`.";
-    NoAuthority "no-authority" FailedPrecondition:
+    NoClusterCa "no-authority" FailedPrecondition:
         "The cluster has no certificate authority of its own.",
         "Nothing: its replicas join without a token.";
     NoClientSecret "no-client-secret" FailedPrecondition:

@@ -165,7 +165,7 @@ impl ReplicaState {
     pub(crate) async fn admit_reader(&self, min_position: Position) -> Result<(), Error> {
         let max = self.limits.max_staleness;
         let applied = self.latest().meta.position;
-        let seen = (!planted(Bug::NoFence)).then_some(min_position);
+        let seen = (!planted(Bug::NoReadBarrier)).then_some(min_position);
         match admit(applied, self.view.staleness(), seen, max) {
             ReadDecision::Serve => Ok(()),
             ReadDecision::Refuse(unfit) => Err(unfit.into()),

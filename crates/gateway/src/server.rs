@@ -91,7 +91,7 @@ pub struct ClientCertificates {
 
 /// Why the server cannot start or has stopped.
 #[derive(Debug, thiserror::Error)]
-pub enum Error {
+pub enum ServerError {
     /// The certificate or its key is invalid.
     #[error("TLS: {0}")]
     Tls(#[from] evermint_tls::Error),
@@ -104,13 +104,13 @@ pub enum Error {
 /// watches end at once.
 ///
 /// # Errors
-/// [`Error`].
+/// [`ServerError`].
 pub fn serve(
     listener: TcpListener,
     ports: Ports,
     config: Config,
     shutdown: CancellationToken,
-) -> BoxFuture<'static, Result<(), Error>> {
+) -> BoxFuture<'static, Result<(), ServerError>> {
     // Without the box, each crate that calls this would compile the whole gateway again.
     Box::pin(run(listener, ports, config, shutdown))
 }
@@ -120,7 +120,7 @@ async fn run(
     ports: Ports,
     config: Config,
     shutdown: CancellationToken,
-) -> Result<(), Error> {
+) -> Result<(), ServerError> {
     let bounds = config.bounds;
     let tls = config
         .tls
@@ -206,7 +206,7 @@ fn routes(
     operations: &Arc<Operations>,
     middleware: &Arc<Middleware>,
     health: HealthServer<impl Health>,
-) -> Result<Arc<Routes>, Error> {
+) -> Result<Arc<Routes>, ServerError> {
     let services = Services {
         operations: Arc::clone(operations),
     };
@@ -244,7 +244,10 @@ fn routes(
 }
 
 /// Reads certificate and key, and reads them again whenever the files change, until the server stops.
-fn follow(files: &TlsFiles, clients: Option<&ClientCertificates>) -> Result<ServerConfigs, Error> {
+fn follow(
+    files: &TlsFiles,
+    clients: Option<&ClientCertificates>,
+) -> Result<ServerConfigs, ServerError> {
     let files = Files {
         certificate: files.certificate.clone(),
         key: files.key.clone(),

@@ -14,7 +14,7 @@ use evermint_core::apply::apply;
 use evermint_core::audit::Origin;
 use evermint_core::command::{
     Answer, AssignShards, Bootstrap, ChooseVoters, Command, CommitMint, Done, FailMint,
-    GrantTicket, Outcome, Proposal, RemoveReplica, ReplaceAuthority, RotateCredential,
+    GrantTicket, Outcome, Proposal, RemoveReplica, ReplaceClusterCa, RotateCredential,
 };
 use evermint_core::credential::{Reason, RefreshConfig};
 use evermint_core::field::FieldError;
@@ -536,7 +536,7 @@ impl ClusterControl for FakeCluster {
         let own = MemberStatus {
             session: Some(session),
             lag: Some(0),
-            last_heard: Some(Duration::ZERO),
+            last_contact: Some(Duration::ZERO),
             applied: Some(Position(applied)),
             erased: Some(self.state().meta.destroyed),
             keks: self.0.keyring.kek_names(),
@@ -588,7 +588,7 @@ impl ClusterControl for FakeCluster {
     }
 
     async fn replace_authority(&self, by: Option<Origin>) -> Result<(), ControlError> {
-        let replace = Command::ReplaceAuthority(ReplaceAuthority {
+        let replace = Command::ReplaceClusterCa(ReplaceClusterCa {
             certificate: vec![2],
             key: Sealed {
                 key: DataKeyId(1),

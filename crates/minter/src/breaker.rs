@@ -13,10 +13,10 @@ const PROBE_HINT: Duration = Duration::from_secs(1);
 pub(crate) struct BreakerRules {
     /// Number of failures in a row that open the breaker.
     pub(crate) failures: u32,
-    /// First pause.
-    pub(crate) pause: Duration,
-    /// Maximum pause.
-    pub(crate) pause_max: Duration,
+    /// First backoff.
+    pub(crate) backoff: Duration,
+    /// Maximum backoff.
+    pub(crate) backoff_max: Duration,
 }
 
 /// The circuit breaker of one issuer. Time is an argument.
@@ -29,8 +29,8 @@ pub(crate) struct Breaker {
 #[derive(Debug)]
 enum BreakerState {
     Closed { failures: u32 },
-    Open { until: Instant, pause: Duration },
-    Probing { pause: Duration },
+    Open { until: Instant, backoff: Duration },
+    Probing { backoff: Duration },
 }
 
 /// The role of an admitted request.
@@ -71,8 +71,8 @@ impl Breaker {
         self.peek(now)?;
         match self.state {
             BreakerState::Closed { .. } => Ok(AdmittedAs::Plain),
-            BreakerState::Open { pause, .. } | BreakerState::Probing { pause } => {
-                self.state = BreakerState::Probing { pause };
+            BreakerState::Open { backoff, .. } | BreakerState::Probing { backoff } => {
+                self.state = BreakerState::Probing { backoff };
                 Ok(AdmittedAs::Probe)
             }
         }
@@ -90,32 +90,32 @@ impl Breaker {
         was_open
     }
 
-    /// The issuer did not answer, or answered with a server error. Returns the pause if the breaker
+    /// The issuer did not answer, or answered with a server error. Returns the backoff if the breaker
     /// opened.
     pub(crate) fn failed(&mut self, now: Instant) -> Option<Duration> {
-        let pause = match &mut self.state {
+        let backoff = match &mut self.state {
             BreakerState::Closed { failures } => {
                 *failures += 1;
                 if *failures < self.rules.failures {
                     return None;
                 }
-                self.rules.pause
+                self.rules.backoff
             }
-            BreakerState::Probing { pause } => (*pause * 2).min(self.rules.pause_max),
+            BreakerState::Probing { backoff } => (*backoff * 2).min(self.rules.backoff_max),
             // The request started before the breaker opened.
             BreakerState::Open { .. } => return None,
         };
-        let until = now + pause;
-        self.state = BreakerState::Open { until, pause };
-        Some(pause)
+        let until = now + backoff;
+        self.state = BreakerState::Open { until, backoff };
+        Some(backoff)
     }
 
     /// A request ended without information about the issuer.
     pub(crate) fn abandoned(&mut self, entry: AdmittedAs, now: Instant) {
-        if let (AdmittedAs::Probe, BreakerState::Probing { pause }) = (entry, &self.state) {
+        if let (AdmittedAs::Probe, BreakerState::Probing { backoff }) = (entry, &self.state) {
             self.state = BreakerState::Open {
                 until: now,
-                pause: *pause,
+                backoff: *backoff,
             };
         }
     }
@@ -132,8 +132,8 @@ mod tests {
 
     const RULES: BreakerRules = BreakerRules {
         failures: 3,
-        pause: Duration::from_secs(2),
-        pause_max: Duration::from_secs(5),
+        backoff: Duration::from_secs(2),
+        backoff_max: Duration::from_secs(5),
     };
 
     fn opened(now: Instant) -> Breaker {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn one_probe_goes_out_after_the_pause() {
+    async fn one_probe_goes_out_after_the_backoff() {
         let now = Instant::now();
         let mut breaker = opened(now);
         assert_eq!(breaker.enter(now + secs(1)), Err(secs(1)));
@@ -179,9 +179,9 @@ mod tests {
     async fn the_pause_doubles_with_every_failed_probe_up_to_its_limit() {
         let mut now = Instant::now();
         let mut breaker = opened(now);
-        for pause in [2, 4, 5, 5] {
-            assert_eq!(breaker.enter(now), Err(secs(pause)));
-            now += secs(pause);
+        for backoff in [2, 4, 5, 5] {
+            assert_eq!(breaker.enter(now), Err(secs(backoff)));
+            now += secs(backoff);
             assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
             breaker.failed(now);
         }
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn late_failures_do_not_prolong_the_pause() {
+    async fn late_failures_do_not_prolong_the_backoff() {
         let now = Instant::now();
         let mut breaker = opened(now);
         breaker.failed(now + secs(1));

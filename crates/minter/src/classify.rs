@@ -71,12 +71,12 @@ impl ErrorClassifier<'_> {
         let known = self.known(answer, &body);
         let mut class = match (status, why) {
             (200..=299, UnusableResponse::Problem(_)) => {
-                self.dead_grant(&body.error).unwrap_or_else(|| self.lost())
+                self.ended_grant(&body.error).unwrap_or_else(|| self.lost())
             }
             (200..=499, _) if let Some(meaning) = meaning => meaning,
             (400..=499, _) if let Some((class, _)) = known => class,
             (200..=299 | 400 | 401 | 403, _) => throttled(&body.error)
-                .or_else(|| self.dead_grant(&body.error))
+                .or_else(|| self.ended_grant(&body.error))
                 .or_else(|| self.named(&body.error.code))
                 .or_else(|| (status == 403 && is_html(answer)).then_some(FailureClass::Throttled))
                 .unwrap_or(FailureClass::UnknownRefusal),
@@ -118,7 +118,7 @@ impl ErrorClassifier<'_> {
             (_, UnusableResponse::Problem(problem)) => format!("HTTP {status} with {problem}"),
             _ => body.line(status),
         };
-        self.failure(class, &cause, &hint, pause(answer))
+        self.failure(class, &cause, &hint, requested_delay(answer))
     }
 
     /// The issuer's error code; empty if there is none.
@@ -162,7 +162,7 @@ impl ErrorClassifier<'_> {
 
     /// Issuers have their own words for an invalid refresh token: Slack's and Zoho's codes, or a description with any code
     /// (Atlassian, LinkedIn, Strava, Twitch, X). They count only for strategies that send a refresh token.
-    fn dead_grant(&self, error: &IssuerError) -> Option<FailureClass> {
+    fn ended_grant(&self, error: &IssuerError) -> Option<FailureClass> {
         const CODES: [&str; 8] = [
             "invalid_code",
             "invalid_refresh_token",
@@ -193,9 +193,9 @@ impl ErrorClassifier<'_> {
                 .iter()
                 .any(|name| said.contains(name))
             && ENDS.iter().any(|end| said.contains(end));
-        let is_dead = CODES.contains(&&*code) || is_described;
+        let has_ended = CODES.contains(&&*code) || is_described;
         let refused = refresher(self.strategy).grant().refused;
-        (is_dead && refused == FailureClass::GrantRefused).then_some(refused)
+        (has_ended && refused == FailureClass::GrantRefused).then_some(refused)
     }
 
     /// The class of a standard error code.
@@ -436,7 +436,7 @@ fn target(headers: &HeaderMap) -> String {
 
 /// Parses `Retry-After`, in seconds or as a date
 /// ([RFC 9110 §10.2.3](https://www.rfc-editor.org/rfc/rfc9110#section-10.2.3)).
-fn pause(answer: &IssuerResponse) -> Option<Duration> {
+fn requested_delay(answer: &IssuerResponse) -> Option<Duration> {
     let text = header(&answer.headers, RETRY_AFTER).trim();
     if let Ok(seconds) = text.parse::<f64>() {
         let seconds = seconds.clamp(0.0, RETRY_AFTER_MAX_MS as f64 / 1_000.0);

@@ -47,10 +47,10 @@ pub struct Config {
     pub requests_per_minute: u32,
     /// Number of failures in a row after which requests to an issuer are paused.
     pub breaker_failures: u32,
-    /// First pause in milliseconds; doubles with each failed probe.
-    pub breaker_pause_ms: u64,
-    /// Maximum pause in milliseconds.
-    pub breaker_pause_max_ms: u64,
+    /// First backoff in milliseconds; doubles with each failed probe.
+    pub breaker_backoff_ms: u64,
+    /// Maximum backoff in milliseconds.
+    pub breaker_backoff_max_ms: u64,
 }
 
 impl Default for Config {
@@ -68,8 +68,8 @@ impl Default for Config {
             concurrency: 16,
             requests_per_minute: 6_000,
             breaker_failures: 5,
-            breaker_pause_ms: 2_000,
-            breaker_pause_max_ms: 30_000,
+            breaker_backoff_ms: 2_000,
+            breaker_backoff_max_ms: 30_000,
         }
     }
 }

@@ -34,7 +34,7 @@ pub(crate) fn within_deadline<F: Future>(
     WithinDeadline {
         deadline,
         work: Some(Box::pin(work)),
-        timer: Box::pin(sleep(pause(deadline))),
+        timer: Box::pin(sleep(delay(deadline))),
     }
 }
 
@@ -59,7 +59,7 @@ pub(crate) struct WithinDeadline<'a, F> {
 }
 
 /// Time until the next check.
-fn pause(deadline: &dyn MintDeadline) -> Duration {
+fn delay(deadline: &dyn MintDeadline) -> Duration {
     deadline
         .remaining()
         .clamp(Duration::from_millis(1), ASK_EVERY)
@@ -80,7 +80,7 @@ impl<F: Future> Future for WithinDeadline<'_, F> {
                 return Poll::Ready(Some(output));
             }
             ready!(self.timer.as_mut().poll(cx));
-            let next = Instant::now() + pause(self.deadline);
+            let next = Instant::now() + delay(self.deadline);
             self.timer.as_mut().reset(next);
         }
     }

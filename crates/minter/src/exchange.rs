@@ -106,8 +106,8 @@ pub(crate) async fn exchange(
             let meaning = client::meaning(&setup.material, &classifier.code(&answer));
             let mut failure = classifier.answer_meaning(&answer, why, meaning);
             if failure.class == FailureClass::Throttled {
-                let pause = client::pause(&setup.material, &answer);
-                failure.retry_after_ms = pause.or(failure.retry_after_ms);
+                let requested_delay = client::requested_delay(&setup.material, &answer);
+                failure.retry_after_ms = requested_delay.or(failure.retry_after_ms);
             }
             if let Some(place) = kept {
                 failure.cause = format!("{}; {place}", failure.cause);

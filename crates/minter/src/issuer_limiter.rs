@@ -38,8 +38,8 @@ impl IssuerLimiters {
                 rate: RateLimit::new(config.requests_per_minute),
                 breaker: BreakerRules {
                     failures: config.breaker_failures,
-                    pause: Duration::from_millis(config.breaker_pause_ms),
-                    pause_max: Duration::from_millis(config.breaker_pause_max_ms),
+                    backoff: Duration::from_millis(config.breaker_backoff_ms),
+                    backoff_max: Duration::from_millis(config.breaker_backoff_max_ms),
                 },
             },
             limiters: Mutex::default(),
@@ -187,12 +187,12 @@ impl IssuerPermit {
     /// The issuer did not answer, or answered with a server error.
     pub(crate) fn failed(mut self) {
         self.entry = None;
-        let pause = locked(&self.limiter.breaker).failed(Instant::now());
-        if let Some(pause) = pause {
-            let pause_ms = millis(pause);
+        let backoff = locked(&self.limiter.breaker).failed(Instant::now());
+        if let Some(backoff) = backoff {
+            let backoff_ms = millis(backoff);
             tracing::warn!(
                 issuer = self.limiter.issuer,
-                pause_ms,
+                backoff_ms,
                 "issuer does not answer; pausing requests"
             );
         }

@@ -448,8 +448,8 @@ async fn each_refusal_of_github_has_its_class_and_remedy() {
             "{message}: {}",
             failure.remedy
         );
-        let pause = headers.starts_with("Retry").then_some(7_000);
-        assert_eq!(failure.retry_after_ms, pause, "{message}");
+        let requested_delay = headers.starts_with("Retry").then_some(7_000);
+        assert_eq!(failure.retry_after_ms, requested_delay, "{message}");
     }
 }
 

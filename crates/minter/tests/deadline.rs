@@ -273,7 +273,7 @@ async fn an_issuer_that_is_down_is_left_alone() {
     let issuer = Issuer::start(Reply::Raw(http(500, "", ""))).await;
     let minter = minter(|c| {
         c.breaker_failures = 3;
-        c.breaker_pause_ms = 60_000;
+        c.breaker_backoff_ms = 60_000;
     });
     for _ in 0..3 {
         let (class, _) = class(refresh(&minter, &issuer.url, Deadline::after(20_000)).await);

@@ -155,10 +155,10 @@ impl Case {
             (Err(failure), Some(class)) => {
                 assert_eq!(failure.class, class, "{name}: {failure:?}");
                 assert!(failure.remedy.contains(&self.remedy), "{name}: {failure:?}");
-                let pause = failure.retry_after_ms.map(Duration::from_millis);
-                let is_right = match (pause, self.retry_after) {
-                    (Some(pause), Some(expected)) => is_close(pause, expected),
-                    (pause, expected) => pause.is_none() && expected.is_none(),
+                let requested_delay = failure.retry_after_ms.map(Duration::from_millis);
+                let is_right = match (requested_delay, self.retry_after) {
+                    (Some(requested_delay), Some(expected)) => is_close(requested_delay, expected),
+                    (requested_delay, expected) => requested_delay.is_none() && expected.is_none(),
                 };
                 assert!(is_right, "{name}: {failure:?}");
                 return;

@@ -11,7 +11,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://ims-na1.adobelogin.com/ims/token/v3
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [ADOBE_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [ADOBE_CLIENT_SECRET], required: true, secret: true}

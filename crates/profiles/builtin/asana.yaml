@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://app.asana.com/-/oauth_token
-        replay: safe
+        replay: reusable
         revoke_url: https://app.asana.com/-/oauth_revoke
         authorization_endpoint: https://app.asana.com/-/oauth_authorize
         material:

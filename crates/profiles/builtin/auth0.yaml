@@ -11,7 +11,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{AUTH0_TENANT}.{AUTH0_REGION}.auth0.com/oauth/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [AUTH0_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [AUTH0_CLIENT_SECRET], required: true, secret: true}

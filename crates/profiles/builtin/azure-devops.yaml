@@ -12,7 +12,7 @@ credentials:
       - strategy: oauth2-client-credentials
         token_url: https://login.microsoftonline.com/{tenant_id}/oauth2/v2.0/token
         scopes: [499b84ac-1321-427f-aa17-267ca6975798/.default]
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [AZURE_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [AZURE_CLIENT_SECRET], secret: true}

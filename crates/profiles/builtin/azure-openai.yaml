@@ -13,7 +13,7 @@ credentials:
       - strategy: oauth2-client-credentials
         token_url: https://{authority_host}/{tenant_id}/oauth2/v2.0/token
         scopes: ["https://cognitiveservices.azure.com/.default"]
-        replay: safe
+        replay: reusable
         material:
           - name: tenant_id
             aliases: [AZURE_TENANT_ID, ARM_TENANT_ID]

@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://bitbucket.org/site/oauth2/access_token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://bitbucket.org/site/oauth2/authorize
         material:
           - {name: client_id, aliases: [BITBUCKET_CLIENT_ID], required: true}
@@ -19,7 +19,7 @@ credentials:
           - {name: client_auth, default: client_secret_basic}
       - strategy: oauth2-client-credentials
         token_url: https://bitbucket.org/site/oauth2/access_token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [BITBUCKET_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [BITBUCKET_CLIENT_SECRET], required: true, secret: true}

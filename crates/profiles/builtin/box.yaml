@@ -18,7 +18,7 @@ credentials:
           - {name: refresh_token, aliases: [BOX_REFRESH_TOKEN], required: true, secret: true}
       - strategy: oauth2-client-credentials
         token_url: https://api.box.com/oauth2/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [BOX_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [BOX_CLIENT_SECRET], required: true, secret: true}

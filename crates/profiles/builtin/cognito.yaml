@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{COGNITO_DOMAIN}.auth.{COGNITO_REGION}.amazoncognito.com/oauth2/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [COGNITO_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [COGNITO_CLIENT_SECRET], required: true, secret: true}

@@ -12,7 +12,7 @@ credentials:
       - strategy: oauth2-client-credentials
         token_url: https://{DATABRICKS_WORKSPACE}.cloud.databricks.com/oidc/v1/token
         scopes: [all-apis]
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [DATABRICKS_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [DATABRICKS_CLIENT_SECRET], required: true, secret: true}

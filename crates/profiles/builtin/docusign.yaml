@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-jwt-bearer
         token_url: https://{DOCUSIGN_AUTH_HOST}/oauth/token
-        replay: safe
+        replay: reusable
         material:
           - {name: private_key, aliases: [DOCUSIGN_PRIVATE_KEY], description: "The RSA private key of the integration, in PEM", required: true, secret: true}
           - {name: assertion_issuer, aliases: [DOCUSIGN_INTEGRATION_KEY], description: The integration key, required: true}

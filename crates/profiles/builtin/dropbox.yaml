@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://api.dropboxapi.com/oauth2/token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://www.dropbox.com/oauth2/authorize?token_access_type=offline
         material:
           - {name: client_id, aliases: [DROPBOX_CLIENT_ID], required: true}

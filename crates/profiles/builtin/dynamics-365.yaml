@@ -11,7 +11,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://login.microsoftonline.com/{tenant_id}/oauth2/v2.0/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [AZURE_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [AZURE_CLIENT_SECRET], secret: true}

@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://api.figma.com/v1/oauth/refresh
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [FIGMA_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [FIGMA_CLIENT_SECRET], required: true, secret: true}

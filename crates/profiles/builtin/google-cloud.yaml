@@ -14,7 +14,7 @@ credentials:
         token_url: https://oauth2.googleapis.com/token
         scopes:
           - https://www.googleapis.com/auth/cloud-platform
-        replay: safe
+        replay: reusable
         material:
           - name: service_account_json
             aliases:
@@ -41,7 +41,7 @@ credentials:
             description: The user to act for, by domain-wide delegation
       - strategy: google-authorized-user
         token_url: https://oauth2.googleapis.com/token
-        replay: safe
+        replay: reusable
         revoke_url: https://oauth2.googleapis.com/revoke
         login_idle_days: 180
         material:
@@ -67,7 +67,7 @@ credentials:
         token_url: https://sts.googleapis.com/v1/token
         scopes:
           - https://www.googleapis.com/auth/cloud-platform
-        replay: safe
+        replay: reusable
         material:
           - name: external_account_json
             aliases:
@@ -84,7 +84,7 @@ credentials:
             description: The service account to act as
       - strategy: oauth2-refresh-token
         token_url: https://oauth2.googleapis.com/token
-        replay: safe
+        replay: reusable
         revoke_url: https://oauth2.googleapis.com/revoke
         authorization_endpoint: https://accounts.google.com/o/oauth2/v2/auth?access_type=offline&prompt=consent
         authorization_scopes: ["https://www.googleapis.com/auth/cloud-platform"]

@@ -11,7 +11,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://oauth2.googleapis.com/token
-        replay: safe
+        replay: reusable
         revoke_url: https://oauth2.googleapis.com/revoke
         authorization_endpoint: https://accounts.google.com/o/oauth2/v2/auth?access_type=offline&prompt=consent
         authorization_scopes: ["https://www.googleapis.com/auth/gmail.readonly", "https://www.googleapis.com/auth/drive.readonly", "https://www.googleapis.com/auth/calendar.readonly"]

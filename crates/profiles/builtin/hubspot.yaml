@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://api.hubapi.com/oauth/v3/token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://app.hubspot.com/oauth/authorize
         authorization_scopes: [oauth]
         material:

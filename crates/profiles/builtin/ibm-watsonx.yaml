@@ -12,7 +12,7 @@ credentials:
     refresh:
       strategy: ibm-iam-apikey
       token_url: https://iam.cloud.ibm.com/identity/token
-      replay: safe
+      replay: reusable
       material:
         - name: api_key
           aliases:

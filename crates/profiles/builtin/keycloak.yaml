@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{KEYCLOAK_HOST}/realms/{KEYCLOAK_REALM}/protocol/openid-connect/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [KEYCLOAK_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [KEYCLOAK_CLIENT_SECRET], required: true, secret: true}

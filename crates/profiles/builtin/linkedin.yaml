@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://www.linkedin.com/oauth/v2/accessToken
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://www.linkedin.com/oauth/v2/authorization
         authorization_scopes: [openid, profile]
         login_lifetime_days: 365

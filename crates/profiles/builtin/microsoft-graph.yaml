@@ -13,7 +13,7 @@ credentials:
       - strategy: oauth2-client-credentials
         token_url: https://{authority_host}/{tenant_id}/oauth2/v2.0/token
         scopes: ["https://graph.microsoft.com/.default"]
-        replay: safe
+        replay: reusable
         material:
           - name: tenant_id
             aliases: [AZURE_TENANT_ID, ARM_TENANT_ID, MS_GRAPH_TENANT_ID]
@@ -48,7 +48,7 @@ credentials:
             description: A file on the replicas with a federated credential
       - strategy: oauth2-refresh-token
         token_url: https://{authority_host}/{tenant_id}/oauth2/v2.0/token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://{authority_host}/{tenant_id}/oauth2/v2.0/authorize
         device_authorization_endpoint: https://{authority_host}/{tenant_id}/oauth2/v2.0/devicecode
         authorization_scopes: [offline_access, "https://graph.microsoft.com/.default"]

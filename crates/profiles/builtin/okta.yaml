@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{OKTA_ORG}.okta.com/oauth2/{OKTA_AUTHORIZATION_SERVER}/v1/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [OKTA_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [OKTA_CLIENT_SECRET], required: true, secret: true}

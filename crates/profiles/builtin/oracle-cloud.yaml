@@ -12,7 +12,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{ORACLE_IDENTITY_DOMAIN}.identity.oraclecloud.com/oauth2/v1/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [ORACLE_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [ORACLE_CLIENT_SECRET], required: true, secret: true}

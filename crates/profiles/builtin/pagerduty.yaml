@@ -11,7 +11,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://identity.pagerduty.com/oauth/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [PAGERDUTY_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [PAGERDUTY_CLIENT_SECRET], required: true, secret: true}

@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://api-m.paypal.com/v1/oauth2/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [PAYPAL_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [PAYPAL_CLIENT_SECRET], required: true, secret: true}

@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{PINGONE_AUTH_HOST}/{PINGONE_ENVIRONMENT_ID}/as/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [PINGONE_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [PINGONE_CLIENT_SECRET], required: true, secret: true}

@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://www.reddit.com/api/v1/access_token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://www.reddit.com/api/v1/authorize?duration=permanent
         authorization_scopes: [identity, read]
         material:
@@ -20,7 +20,7 @@ credentials:
           - {name: client_auth, default: client_secret_basic}
       - strategy: oauth2-client-credentials
         token_url: https://www.reddit.com/api/v1/access_token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [REDDIT_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [REDDIT_CLIENT_SECRET], required: true, secret: true}

@@ -19,7 +19,7 @@ credentials:
           - {name: refresh_token, aliases: [SALESFORCE_REFRESH_TOKEN], required: true, secret: true}
       - strategy: oauth2-client-credentials
         token_url: https://{SALESFORCE_DOMAIN}.my.salesforce.com/services/oauth2/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [SALESFORCE_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [SALESFORCE_CLIENT_SECRET], required: true, secret: true}

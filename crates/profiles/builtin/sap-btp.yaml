@@ -12,7 +12,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{SAP_SUBDOMAIN}.authentication.{SAP_REGION}.hana.ondemand.com/oauth/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [SAP_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [SAP_CLIENT_SECRET], required: true, secret: true}

@@ -11,7 +11,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://{SHOPIFY_SHOP}.myshopify.com/admin/oauth/access_token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [SHOPIFY_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [SHOPIFY_CLIENT_SECRET], required: true, secret: true}

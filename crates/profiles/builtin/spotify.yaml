@@ -18,7 +18,7 @@ credentials:
           - {name: client_auth, default: client_secret_basic}
       - strategy: oauth2-client-credentials
         token_url: https://accounts.spotify.com/api/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [SPOTIFY_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [SPOTIFY_CLIENT_SECRET], required: true, secret: true}

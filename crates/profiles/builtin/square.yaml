@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://connect.squareup.com/oauth2/token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://connect.squareup.com/oauth2/authorize
         material:
           - {name: client_id, aliases: [SQUARE_CLIENT_ID], required: true}

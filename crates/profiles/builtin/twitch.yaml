@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://id.twitch.tv/oauth2/token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://id.twitch.tv/oauth2/authorize
         material:
           - {name: client_id, aliases: [TWITCH_CLIENT_ID], required: true}
@@ -18,7 +18,7 @@ credentials:
           - {name: refresh_token, aliases: [TWITCH_REFRESH_TOKEN], required: true, secret: true}
       - strategy: oauth2-client-credentials
         token_url: https://id.twitch.tv/oauth2/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [TWITCH_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [TWITCH_CLIENT_SECRET], required: true, secret: true}

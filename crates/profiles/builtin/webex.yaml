@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://webexapis.com/v1/access_token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://webexapis.com/v1/authorize
         authorization_scopes: ["spark:all"]
         login_idle_days: 90

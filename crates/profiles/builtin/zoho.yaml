@@ -12,7 +12,7 @@ credentials:
     refresh:
       - strategy: oauth2-refresh-token
         token_url: https://{ZOHO_ACCOUNTS_HOST}/oauth/v2/token
-        replay: safe
+        replay: reusable
         authorization_endpoint: https://{ZOHO_ACCOUNTS_HOST}/oauth/v2/auth?access_type=offline
         authorization_scopes: [ZohoCRM.modules.ALL]
         material:

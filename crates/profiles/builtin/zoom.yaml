@@ -10,7 +10,7 @@ credentials:
     refresh:
       - strategy: oauth2-client-credentials
         token_url: https://zoom.us/oauth/token
-        replay: safe
+        replay: reusable
         material:
           - {name: client_id, aliases: [ZOOM_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [ZOOM_CLIENT_SECRET], required: true, secret: true}

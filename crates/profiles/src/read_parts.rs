@@ -292,9 +292,9 @@ impl ProfileReader {
             (_, _) if has_grace => {
                 self.wrong(f, "replay", "must be grace to use replay_grace_seconds")
             }
-            ("safe", _) => return ReplayPolicy::Safe,
-            ("" | "strict", _) => {}
-            _ => self.wrong(f, "replay", "must be one of strict, grace, safe"),
+            ("reusable" | "safe", _) => return ReplayPolicy::Safe,
+            ("" | "single-use" | "strict", _) => {}
+            _ => self.wrong(f, "replay", "must be one of single-use, grace, reusable"),
         }
         ReplayPolicy::Strict
     }

@@ -229,7 +229,7 @@ fn refresh(spec: &RefreshSpec) -> YamlTree {
     e.number("max_lifetime_seconds", spec.max_lifetime_secs);
     match spec.replay {
         ReplayPolicy::Strict => {}
-        ReplayPolicy::Safe => e.text("replay", "safe"),
+        ReplayPolicy::Safe => e.text("replay", "reusable"),
         ReplayPolicy::Grace(ms) => {
             e.text("replay", "grace");
             e.number("replay_grace_seconds", Some(ms / 1000));

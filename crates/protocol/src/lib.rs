@@ -11,19 +11,19 @@
 //! | [`membership`] | changes Raft's membership step by step |
 //! | [`voters`] | selects the voters; the other replicas are standbys |
 //! | [`revoker::Revoker`] | revokes the tokens of one credential at the issuer |
-//! | [`refusals::DeniedCallGroups`] | counts refused calls for the audit trail |
+//! | [`denied_calls::DeniedCallGroups`] | counts refused calls for the audit trail |
 //! | [`reader`] | decides whether this replica may answer a read |
 //! | [`clock::ClusterClock`] | computes the cluster time |
 //! | [`deadline::Deadline`] | measures the time limit of a ticket on all clocks |
 
 pub mod clock;
 pub mod deadline;
+pub mod denied_calls;
 pub mod journal;
 pub mod leader;
 pub mod membership;
 pub mod owner;
 pub mod reader;
 pub mod recovery;
-pub mod refusals;
 pub mod revoker;
 pub mod voters;

@@ -5,9 +5,9 @@
 //! journal, because revoking twice is harmless. After a crash, the claim expires.
 //!
 //! # Requirements for the caller
-//! Run every [`Action`] in order. Send one [`Event::Proposed`] for each [`Action::Propose`], one
-//! [`Event::Revoked`] for each [`Action::Revoke`], [`Event::Changed`] when the revocation or its shard
-//! changed or a new attempt is allowed, and [`Event::Woken`] at the newest [`Action::WakeAt`].
+//! Run every [`RevokerAction`] in order. Send one [`RevokerEvent::Proposed`] for each [`RevokerAction::Propose`], one
+//! [`RevokerEvent::Revoked`] for each [`RevokerAction::Revoke`], [`RevokerEvent::Changed`] when the revocation or its shard
+//! changed or a new attempt is allowed, and [`RevokerEvent::Woken`] at the newest [`RevokerAction::WakeAt`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ use crate::owner::{BACKOFF_MAX, BACKOFF_MIN, Identity, LAG_POLL, Now};
 
 /// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Event {
+pub enum RevokerEvent {
     /// The replicated state may have changed.
     Changed,
     /// A timer expired.
@@ -38,12 +38,12 @@ pub enum Event {
 
 /// An action for the caller, to be run in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Action {
-    /// Propose the command, then send [`Event::Proposed`].
+pub enum RevokerAction {
+    /// Propose the command, then send [`RevokerEvent::Proposed`].
     Propose(Box<Command>),
-    /// Send the revocation to the issuer within the deadline, then send [`Event::Revoked`].
+    /// Send the revocation to the issuer within the deadline, then send [`RevokerEvent::Revoked`].
     Revoke(RevokeTask),
-    /// Send [`Event::Woken`] at this time. Replaces the previous timer.
+    /// Send [`RevokerEvent::Woken`] at this time. Replaces the previous timer.
     WakeAt(MonoMs),
 }
 
@@ -138,7 +138,7 @@ pub struct Revoker {
 }
 
 impl Revoker {
-    /// Send [`Event::Changed`] first.
+    /// Send [`RevokerEvent::Changed`] first.
     pub fn new(id: RevocationId, me: Identity) -> Self {
         Self {
             id,
@@ -165,19 +165,19 @@ impl Revoker {
     /// Processes an event. Starts a new attempt only if `may_start` is set.
     pub fn step(
         &mut self,
-        event: Event,
+        event: RevokerEvent,
         now: Now,
         facts: &RevocationFacts,
         may_start: bool,
-    ) -> Vec<Action> {
+    ) -> Vec<RevokerAction> {
         let mut out = Vec::new();
         let mono = now.clocks.mono;
-        if event == Event::Woken {
+        if event == RevokerEvent::Woken {
             self.wake = None;
         }
         let stage = std::mem::replace(&mut self.stage, RevokerStage::Waiting);
         self.stage = match (stage, event) {
-            (RevokerStage::Claiming(this), Event::Proposed(Ok(answer))) => {
+            (RevokerStage::Claiming(this), RevokerEvent::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
                     Ok(Done::Granted { attempt }) if attempt.0 == u64::from(this.number) => {
@@ -188,13 +188,15 @@ impl Revoker {
                     Err(_) => self.back_off(mono, RevokerStage::Waiting),
                 }
             }
-            (RevokerStage::Claiming(_), Event::Proposed(Err(ProposeError::Unavailable(_)))) => {
-                self.back_off(mono, RevokerStage::Waiting)
-            }
-            (RevokerStage::Claiming(this), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
-                self.back_off(mono, RevokerStage::ClaimUnknown(this))
-            }
-            (RevokerStage::ClaimUnknown(this), Event::Changed | Event::Woken) => {
+            (
+                RevokerStage::Claiming(_),
+                RevokerEvent::Proposed(Err(ProposeError::Unavailable(_))),
+            ) => self.back_off(mono, RevokerStage::Waiting),
+            (
+                RevokerStage::Claiming(this),
+                RevokerEvent::Proposed(Err(ProposeError::Unknown(_))),
+            ) => self.back_off(mono, RevokerStage::ClaimUnknown(this)),
+            (RevokerStage::ClaimUnknown(this), RevokerEvent::Changed | RevokerEvent::Woken) => {
                 let claim = facts.work().and_then(|w| w.claim.as_ref());
                 let is_mine = claim.is_some_and(|c| c.session == self.me.session);
                 if facts.is_current(this.number) && is_mine {
@@ -205,7 +207,7 @@ impl Revoker {
                     RevokerStage::ClaimUnknown(this)
                 }
             }
-            (RevokerStage::Revoking(this), Event::Revoked(result)) => {
+            (RevokerStage::Revoking(this), RevokerEvent::Revoked(result)) => {
                 self.failures = 0;
                 let end = Command::SettleRevocation(SettleRevocation {
                     revocation: self.id.clone(),
@@ -214,14 +216,14 @@ impl Revoker {
                 });
                 settle(this.number, end, &mut out)
             }
-            (RevokerStage::Settling(..), Event::Proposed(Ok(answer))) => {
+            (RevokerStage::Settling(..), RevokerEvent::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 RevokerStage::Waiting
             }
-            (RevokerStage::Settling(tries, end), Event::Proposed(Err(_))) => {
+            (RevokerStage::Settling(tries, end), RevokerEvent::Proposed(Err(_))) => {
                 self.back_off(mono, RevokerStage::Unsettled(tries, end))
             }
-            (RevokerStage::Unsettled(tries, end), Event::Changed | Event::Woken) => {
+            (RevokerStage::Unsettled(tries, end), RevokerEvent::Changed | RevokerEvent::Woken) => {
                 if facts.position >= self.min_position && !facts.is_current(tries) {
                     RevokerStage::Waiting
                 } else if mono >= self.retry_at {
@@ -240,7 +242,7 @@ impl Revoker {
     }
 
     /// In the stage `Waiting`: claims an attempt if one is due.
-    fn start_due(&mut self, now: Now, facts: &RevocationFacts, out: &mut Vec<Action>) {
+    fn start_due(&mut self, now: Now, facts: &RevocationFacts, out: &mut Vec<RevokerAction>) {
         if facts.position < self.min_position || now.clocks.mono < self.retry_at {
             return;
         }
@@ -250,7 +252,7 @@ impl Revoker {
         if work.next_at() > now.cluster {
             return;
         }
-        out.push(Action::Propose(Box::new(Command::ClaimRevocation(
+        out.push(RevokerAction::Propose(Box::new(Command::ClaimRevocation(
             ClaimRevocation {
                 revocation: self.id.clone(),
                 owner: self.me.replica,
@@ -274,7 +276,7 @@ impl Revoker {
         this: RevokeAttempt,
         now: Now,
         facts: &RevocationFacts,
-        out: &mut Vec<Action>,
+        out: &mut Vec<RevokerAction>,
     ) -> RevokerStage {
         if facts.position < self.min_position {
             return RevokerStage::ClaimUnknown(this);
@@ -285,7 +287,7 @@ impl Revoker {
             .filter(|_| facts.is_current(this.number));
         match claimed {
             Some(revocation) if this.deadline.has_room(now.clocks) => {
-                out.push(Action::Revoke(RevokeTask {
+                out.push(RevokerAction::Revoke(RevokeTask {
                     revocation: Arc::clone(revocation),
                     tries: this.number,
                     deadline: this.deadline,
@@ -297,9 +299,9 @@ impl Revoker {
     }
 
     fn back_off(&mut self, now: MonoMs, next: RevokerStage) -> RevokerStage {
-        let pause = BACKOFF_MIN.saturating_mul(1 << self.failures.min(16));
+        let backoff = BACKOFF_MIN.saturating_mul(1 << self.failures.min(16));
         self.failures = self.failures.saturating_add(1);
-        self.retry_at = now + pause.min(BACKOFF_MAX);
+        self.retry_at = now + backoff.min(BACKOFF_MAX);
         next
     }
 
@@ -308,7 +310,7 @@ impl Revoker {
         now: Now,
         facts: &RevocationFacts,
         may_start: bool,
-        out: &mut Vec<Action>,
+        out: &mut Vec<RevokerAction>,
     ) {
         let mono = now.clocks.mono;
         let wake = match &self.stage {
@@ -329,13 +331,13 @@ impl Revoker {
             }
         };
         if let Some(at) = wake.filter(|_| wake != self.wake) {
-            out.push(Action::WakeAt(at));
+            out.push(RevokerAction::WakeAt(at));
         }
         self.wake = wake;
     }
 }
 
-fn settle(tries: u32, end: Command, out: &mut Vec<Action>) -> RevokerStage {
-    out.push(Action::Propose(Box::new(end.clone())));
+fn settle(tries: u32, end: Command, out: &mut Vec<RevokerAction>) -> RevokerStage {
+    out.push(RevokerAction::Propose(Box::new(end.clone())));
     RevokerStage::Settling(tries, end)
 }

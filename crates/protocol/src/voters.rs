@@ -193,7 +193,7 @@ fn answers(members: &RegisteredReplicas, id: ReplicaId) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Contact {
     /// Time of its last answer; `None` if there was none.
-    pub heard: Option<MonoMs>,
+    pub last_contact: Option<MonoMs>,
     /// Whether its log is complete except for a few entries.
     pub caught_up: bool,
 }
@@ -231,7 +231,7 @@ impl Observer {
     }
 
     /// Updates the observations of all registered replicas at `now`, and returns their health.
-    pub fn judge(
+    pub fn assess(
         &mut self,
         contacts: &BTreeMap<ReplicaId, Contact>,
         now: MonoMs,
@@ -242,16 +242,16 @@ impl Observer {
         let awake = unbroken.map_or(now, |(since, _)| since);
         self.awake = Some((awake, now));
         self.seen.retain(|id, _| contacts.contains_key(id));
-        let judge = |(id, contact): (&ReplicaId, &Contact)| {
+        let assess = |(id, contact): (&ReplicaId, &Contact)| {
             let seen = self.seen.entry(*id).or_insert(HealthSince {
                 first: now,
                 steady_since: None,
             });
             let answers = contact
-                .heard
-                .is_some_and(|heard| now.since(heard) < self.silent_after);
+                .last_contact
+                .is_some_and(|last_contact| now.since(last_contact) < self.silent_after);
             // A replica without any contact counts as if it had just answered when it was first seen.
-            let silence = now.since(contact.heard.unwrap_or(seen.first).max(awake));
+            let silence = now.since(contact.last_contact.unwrap_or(seen.first).max(awake));
             seen.steady_since = match answers && contact.caught_up {
                 true => seen.steady_since.or(Some(now)),
                 false => None,
@@ -265,7 +265,7 @@ impl Observer {
             };
             (*id, health)
         };
-        contacts.iter().map(judge).collect()
+        contacts.iter().map(assess).collect()
     }
 }
 
@@ -396,27 +396,33 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_is_judged_by_how_it_did_for_a_while() {
+    fn a_replica_is_assessed_by_how_it_did_for_a_while() {
         let ms = Duration::from_millis;
         let mut observer = Observer::new(ms(30), ms(100));
-        let mut judge = |now: u64, heard: Option<u64>, caught_up| {
-            let heard = heard.map(MonoMs);
-            let contacts = BTreeMap::from([(LEADER, Contact { heard, caught_up })]);
-            observer.judge(&contacts, MonoMs(now))[&LEADER]
+        let mut assess = |now: u64, last_contact: Option<u64>, caught_up| {
+            let last_contact = last_contact.map(MonoMs);
+            let contacts = BTreeMap::from([(
+                LEADER,
+                Contact {
+                    last_contact,
+                    caught_up,
+                },
+            )]);
+            observer.assess(&contacts, MonoMs(now))[&LEADER]
         };
-        assert_eq!(judge(1_000, None, false), Silent, "no heartbeat yet");
-        assert_eq!(judge(1_010, Some(1_010), false), Settling);
-        assert_eq!(judge(1_020, Some(1_020), true), Settling);
-        assert_eq!(judge(1_120, Some(1_110), true), Stable);
-        assert_eq!(judge(1_139, Some(1_110), true), Stable);
-        assert_eq!(judge(1_140, Some(1_110), true), Silent);
-        assert_eq!(judge(1_150, Some(1_150), true), Settling, "from the start");
-        assert_eq!(judge(1_170, Some(1_150), true), Settling);
+        assert_eq!(assess(1_000, None, false), Silent, "no heartbeat yet");
+        assert_eq!(assess(1_010, Some(1_010), false), Settling);
+        assert_eq!(assess(1_020, Some(1_020), true), Settling);
+        assert_eq!(assess(1_120, Some(1_110), true), Stable);
+        assert_eq!(assess(1_139, Some(1_110), true), Stable);
+        assert_eq!(assess(1_140, Some(1_110), true), Silent);
+        assert_eq!(assess(1_150, Some(1_150), true), Settling, "from the start");
+        assert_eq!(assess(1_170, Some(1_150), true), Settling);
         for now in (1_190..1_280).step_by(20) {
-            assert_eq!(judge(now, Some(1_150), true), Silent);
+            assert_eq!(assess(now, Some(1_150), true), Silent);
         }
-        assert_eq!(judge(1_280, Some(1_150), true), Lost);
+        assert_eq!(assess(1_280, Some(1_150), true), Lost);
         // This process was stopped: the missed time does not count as the replica's silence.
-        assert_eq!(judge(9_000, Some(1_150), true), Silent);
+        assert_eq!(assess(9_000, Some(1_150), true), Silent);
     }
 }

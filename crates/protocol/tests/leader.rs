@@ -27,8 +27,8 @@ fn elected_leader(world: &World) -> Leader {
     leader
 }
 
-fn beat(leader: &mut Leader, who: &[Identity], now: MonoMs) {
-    for id in who {
+fn heartbeat(leader: &mut Leader, senders: &[Identity], now: MonoMs) {
+    for id in senders {
         leader.heartbeat(id.replica, id.session, true, now);
     }
 }
@@ -137,12 +137,12 @@ fn an_expiry_is_proposed_again_only_after_a_while() {
 fn live_replicas_share_the_shards_and_nothing_moves_without_cause() {
     let mut world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     assert_eq!(settle(&mut leader, &mut world, T0), 256);
     assert_eq!(owners(&world).len(), 3);
     for second in 1..20 {
         let now = T0 + Duration::from_secs(second);
-        beat(&mut leader, &[ME, OTHER, THIRD], now);
+        heartbeat(&mut leader, &[ME, OTHER, THIRD], now);
         assert_eq!(leader.tick(&world.state, now), []);
     }
 }
@@ -151,14 +151,14 @@ fn live_replicas_share_the_shards_and_nothing_moves_without_cause() {
 fn one_command_moves_a_bounded_number_and_waits_for_its_effect() {
     let world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     let commands = leader.tick(&world.state, T0);
     let [Command::AssignShards(AssignShards { based_on: 0, moves })] = commands.as_slice() else {
         panic!("{commands:?}");
     };
     assert!(moves.len() <= MOVES_MAX);
     assert_eq!(leader.tick(&world.state, T0), [], "while it is pending");
-    beat(&mut leader, &[ME, OTHER, THIRD], T0 + PROPOSAL_RETRY);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0 + PROPOSAL_RETRY);
     assert_eq!(leader.tick(&world.state, T0 + PROPOSAL_RETRY), commands);
 }
 
@@ -166,12 +166,12 @@ fn one_command_moves_a_bounded_number_and_waits_for_its_effect() {
 fn a_lost_replica_gives_up_its_shards_and_no_others_move() {
     let mut world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     let its = owners(&world)[&(OTHER.replica, OTHER.session)];
 
     let now = T0 + LOST;
-    beat(&mut leader, &[ME, THIRD], now - Duration::from_millis(1));
+    heartbeat(&mut leader, &[ME, THIRD], now - Duration::from_millis(1));
     assert_eq!(
         settle(&mut leader, &mut world, now - Duration::from_millis(1)),
         0
@@ -180,7 +180,7 @@ fn a_lost_replica_gives_up_its_shards_and_no_others_move() {
     assert_eq!(settle(&mut leader, &mut world, now), its);
     assert_eq!(owners(&world).len(), 2);
 
-    beat(&mut leader, &[OTHER], now);
+    heartbeat(&mut leader, &[OTHER], now);
     assert_eq!(
         leader.next_wake(),
         Some(now),
@@ -190,18 +190,18 @@ fn a_lost_replica_gives_up_its_shards_and_no_others_move() {
 }
 
 #[test]
-fn a_new_leader_gives_everyone_time_to_be_heard() {
+fn a_new_leader_gives_everyone_time_to_send_a_heartbeat() {
     let mut world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
 
     let took = T0 + Duration::from_secs(100);
     leader.became_leader(&world.state, took);
-    beat(&mut leader, &[ME], took);
+    heartbeat(&mut leader, &[ME], took);
     assert_eq!(leader.tick(&world.state, took), []);
     let now = took + LOST - Duration::from_millis(1);
-    beat(&mut leader, &[ME, OTHER], now);
+    heartbeat(&mut leader, &[ME, OTHER], now);
     assert_eq!(leader.tick(&world.state, now), []);
     assert!(settle(&mut leader, &mut world, took + LOST) > 0);
     assert!(!owners(&world).contains_key(&(THIRD.replica, THIRD.session)));
@@ -211,7 +211,7 @@ fn a_new_leader_gives_everyone_time_to_be_heard() {
 fn shards_follow_a_replica_into_its_new_session() {
     let mut world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     let its = owners(&world)[&(OTHER.replica, OTHER.session)];
 
@@ -232,7 +232,7 @@ fn shards_follow_a_replica_into_its_new_session() {
 fn a_replica_that_drains_or_lags_gives_up_its_shards() {
     let mut world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     leader.heartbeat(THIRD.replica, THIRD.session, false, T0);
     assert!(settle(&mut leader, &mut world, T0) > 0);
@@ -243,12 +243,12 @@ fn a_replica_that_drains_or_lags_gives_up_its_shards() {
 fn a_replica_that_is_removed_gives_up_its_shards() {
     let mut world = World::new();
     let mut leader = elected_leader(&world);
-    beat(&mut leader, &[ME, OTHER, THIRD], T0);
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], T0);
     settle(&mut leader, &mut world, T0);
     world.done(Command::RemoveReplica(RemoveReplica {
         replica: THIRD.replica,
     }));
-    beat(&mut leader, &[THIRD], T0);
+    heartbeat(&mut leader, &[THIRD], T0);
     assert!(settle(&mut leader, &mut world, T0) > 0);
     assert_eq!(owners(&world).len(), 2);
 }

@@ -289,17 +289,17 @@ fn nothing_is_sent_unless_the_journal_says_so_first() {
 fn a_disk_that_stays_full_is_tried_ever_more_rarely() {
     let mut bench = Bench::new();
     bench.step(Event::Changed);
-    let mut pauses = Vec::new();
+    let mut backoffs = Vec::new();
     for _ in 0..10 {
         bench.answer();
         bench.disk_full();
         bench.answer();
         let before = bench.clocks.mono;
         assert_eq!(bench.sleep(), ["grant-ticket"]);
-        pauses.push(bench.clocks.mono.since(before).as_millis());
+        backoffs.push(bench.clocks.mono.since(before).as_millis());
     }
-    assert!((100..=200).contains(&pauses[0]), "{pauses:?}");
-    assert!((15_000..=30_000).contains(&pauses[9]), "{pauses:?}");
+    assert!((100..=200).contains(&backoffs[0]), "{backoffs:?}");
+    assert!((15_000..=30_000).contains(&backoffs[9]), "{backoffs:?}");
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn a_grant_that_shows_up_after_it_was_given_up_is_abandoned() {
     let late = bench.proposed[0].clone();
     bench.unavailable();
     bench.world.done(late);
-    assert_eq!(bench.step(Event::Changed), [""; 0], "not in the pause");
+    assert_eq!(bench.step(Event::Changed), [""; 0], "not in the backoff");
     assert_eq!(bench.sleep(), ["abandon-ticket"]);
     assert_eq!(bench.answer(), ["grant-ticket"], "a ticket of its own");
     assert_eq!(bench.phase(), Phase::Idle);

@@ -12,7 +12,7 @@ use evermint_core::port::ProposeError;
 use evermint_core::revocation::{Revocation, Stage};
 use evermint_core::time::{Clocks, MonoMs};
 use evermint_protocol::owner::Now;
-use evermint_protocol::revoker::{Action, Event, RevocationFacts, Revoker};
+use evermint_protocol::revoker::{RevocationFacts, Revoker, RevokerAction, RevokerEvent};
 use support::*;
 
 /// A state machine and a cluster whose state it sees on request.
@@ -55,12 +55,12 @@ impl Bench {
         self.world.clock = self.world.clock + Duration::from_millis(ms);
     }
 
-    fn step(&mut self, event: Event) -> Vec<&'static str> {
+    fn step(&mut self, event: RevokerEvent) -> Vec<&'static str> {
         self.step_if(event, true)
     }
 
     /// The actions of the state machine without timers.
-    fn step_if(&mut self, event: Event, may_start: bool) -> Vec<&'static str> {
+    fn step_if(&mut self, event: RevokerEvent, may_start: bool) -> Vec<&'static str> {
         let now = Now {
             clocks: Clocks {
                 mono: MonoMs(self.mono),
@@ -74,15 +74,15 @@ impl Bench {
         let mut done = Vec::new();
         for action in actions {
             match action {
-                Action::Propose(command) => {
+                RevokerAction::Propose(command) => {
                     done.push(command.name());
                     self.proposed.push(*command);
                 }
-                Action::Revoke(task) => {
+                RevokerAction::Revoke(task) => {
                     assert!(task.revocation.work().is_some());
                     done.push("revoke");
                 }
-                Action::WakeAt(_) => {}
+                RevokerAction::WakeAt(_) => {}
             }
         }
         done
@@ -94,25 +94,28 @@ impl Bench {
         self.world.propose(command)
     }
 
-    fn answered(&mut self) -> Event {
+    fn answered(&mut self) -> RevokerEvent {
         let answer = self.commit();
         self.catch_up();
-        Event::Proposed(Ok(answer))
+        RevokerEvent::Proposed(Ok(answer))
     }
 }
 
-fn unknown() -> Event {
-    Event::Proposed(Err(ProposeError::Unknown(String::new())))
+fn unknown() -> RevokerEvent {
+    RevokerEvent::Proposed(Err(ProposeError::Unknown(String::new())))
 }
 
 #[test]
 fn a_try_is_claimed_made_and_settled() {
     let mut bench = Bench::new();
-    assert_eq!(bench.step(Event::Changed), ["claim-revocation"]);
+    assert_eq!(bench.step(RevokerEvent::Changed), ["claim-revocation"]);
     let claimed = bench.answered();
     assert_eq!(bench.step(claimed), ["revoke"]);
-    assert_eq!(bench.step(Event::Changed), [""; 0], "once");
-    assert_eq!(bench.step(Event::Revoked(Ok(()))), ["settle-revocation"]);
+    assert_eq!(bench.step(RevokerEvent::Changed), [""; 0], "once");
+    assert_eq!(
+        bench.step(RevokerEvent::Revoked(Ok(()))),
+        ["settle-revocation"]
+    );
     let settled = bench.answered();
     assert_eq!(bench.step(settled), [""; 0]);
     assert!(matches!(bench.revocation().stage, Stage::Ended(_)));
@@ -122,37 +125,37 @@ fn a_try_is_claimed_made_and_settled() {
 #[test]
 fn a_failed_try_is_made_again_when_it_is_due() {
     let mut bench = Bench::new();
-    bench.step(Event::Changed);
+    bench.step(RevokerEvent::Changed);
     let claimed = bench.answered();
     bench.step(claimed);
-    let failed = Event::Revoked(Err(failure(FailureClass::Transient)));
+    let failed = RevokerEvent::Revoked(Err(failure(FailureClass::Transient)));
     assert_eq!(bench.step(failed), ["settle-revocation"]);
     let settled = bench.answered();
     assert_eq!(bench.step(settled), [""; 0], "not yet");
     bench.pass(60_000);
-    assert_eq!(bench.step(Event::Woken), ["claim-revocation"]);
+    assert_eq!(bench.step(RevokerEvent::Woken), ["claim-revocation"]);
 }
 
 #[test]
 fn a_claim_whose_answer_is_lost_is_found_in_the_state() {
     let mut bench = Bench::new();
-    bench.step(Event::Changed);
+    bench.step(RevokerEvent::Changed);
     bench.commit();
     assert_eq!(bench.step(unknown()), [""; 0]);
     bench.catch_up();
-    assert_eq!(bench.step(Event::Changed), ["revoke"]);
+    assert_eq!(bench.step(RevokerEvent::Changed), ["revoke"]);
 }
 
 #[test]
 fn a_claim_that_came_too_late_sends_nothing() {
     let mut bench = Bench::new();
-    bench.step(Event::Changed);
+    bench.step(RevokerEvent::Changed);
     let claimed = bench.answered();
     bench.pass(40_000);
     assert_eq!(bench.step(claimed), [""; 0]);
     bench.pass(60_000);
     assert_eq!(
-        bench.step(Event::Woken),
+        bench.step(RevokerEvent::Woken),
         ["claim-revocation"],
         "it has run out"
     );
@@ -161,13 +164,13 @@ fn a_claim_that_came_too_late_sends_nothing() {
 #[test]
 fn an_end_whose_answer_is_lost_is_proposed_again() {
     let mut bench = Bench::new();
-    bench.step(Event::Changed);
+    bench.step(RevokerEvent::Changed);
     let claimed = bench.answered();
     bench.step(claimed);
-    bench.step(Event::Revoked(Ok(())));
+    bench.step(RevokerEvent::Revoked(Ok(())));
     assert_eq!(bench.step(unknown()), [""; 0]);
     bench.pass(60_000);
-    assert_eq!(bench.step(Event::Woken), ["settle-revocation"]);
+    assert_eq!(bench.step(RevokerEvent::Woken), ["settle-revocation"]);
     let settled = bench.answered();
     assert_eq!(bench.step(settled), [""; 0]);
 }
@@ -175,19 +178,19 @@ fn an_end_whose_answer_is_lost_is_proposed_again() {
 #[test]
 fn a_replica_without_the_shard_or_a_free_slot_starts_nothing() {
     let mut bench = Bench::new();
-    assert_eq!(bench.step_if(Event::Changed, false), [""; 0]);
+    assert_eq!(bench.step_if(RevokerEvent::Changed, false), [""; 0]);
     bench.world.assign(OTHER);
     bench.catch_up();
-    assert_eq!(bench.step(Event::Changed), [""; 0]);
+    assert_eq!(bench.step(RevokerEvent::Changed), [""; 0]);
     assert!(bench.revoker.is_done(&bench.seen));
 }
 
 #[test]
 fn a_replica_that_is_behind_its_own_claim_waits_until_it_sees_it() {
     let mut bench = Bench::new();
-    bench.step(Event::Changed);
+    bench.step(RevokerEvent::Changed);
     let answer = bench.commit();
-    assert_eq!(bench.step(Event::Proposed(Ok(answer))), [""; 0]);
+    assert_eq!(bench.step(RevokerEvent::Proposed(Ok(answer))), [""; 0]);
     bench.catch_up();
-    assert_eq!(bench.step(Event::Changed), ["revoke"]);
+    assert_eq!(bench.step(RevokerEvent::Changed), ["revoke"]);
 }

@@ -107,7 +107,7 @@ pub struct RaftTiming {
     /// Maximum of this time, and the length of the leader's lease.
     pub election_timeout_max: Duration,
     /// Interval of each replica's heartbeats to the leader.
-    pub beat: Duration,
+    pub status_interval: Duration,
     /// Time without a heartbeat after which the leader assigns a replica's shards to others.
     pub lost_after: Duration,
     /// How long a replica has to be caught up before it may become a voter. A voter that is silent for
@@ -128,7 +128,7 @@ impl Default for RaftTiming {
             heartbeat: Duration::from_millis(100),
             election_timeout_min: Duration::from_millis(500),
             election_timeout_max: Duration::from_millis(1_000),
-            beat: Duration::from_millis(200),
+            status_interval: Duration::from_millis(200),
             lost_after: Duration::from_secs(3),
             stable_after: Duration::from_secs(10),
             propose: Duration::from_secs(10),
@@ -193,14 +193,14 @@ impl Config {
                     && t.election_timeout_max <= ms(60_000),
             ),
             (
-                "beat",
+                "status_interval",
                 "must be 10 ms to 10 s",
-                (ms(10)..=ms(10_000)).contains(&t.beat),
+                (ms(10)..=ms(10_000)).contains(&t.status_interval),
             ),
             (
                 "lost_after",
                 "must be at least three status intervals (six heartbeats)",
-                t.lost_after >= t.beat * 3,
+                t.lost_after >= t.status_interval * 3,
             ),
             (
                 "propose",

@@ -13,7 +13,7 @@ use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
-use evermint_proto::replica::v1::beat_response::Result as BeatResult;
+use evermint_proto::replica::v1::beat_response::Result as HeartbeatResult;
 
 use crate::digests::{Differs, StateDigest};
 use crate::error::Error;
@@ -27,7 +27,7 @@ const PENDING_MAX: usize = 64;
 
 /// Sends heartbeats, as a follower or as the leader, until the replica stops.
 pub(crate) async fn run(local: Arc<Local>) {
-    let mut ticks = tokio::time::interval(local.timing.beat);
+    let mut ticks = tokio::time::interval(local.timing.status_interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut applied = local.views.watch();
     // Positions that prove that this replica is caught up once they are applied, each with the time for which
@@ -37,9 +37,9 @@ pub(crate) async fn run(local: Arc<Local>) {
         tokio::select! {
             _ = ticks.tick() => {
                 local.note_applied(local.views.state().meta.position);
-                let bound = local.timing.beat * 2;
-                match tokio::time::timeout(bound, beat(&local)).await {
-                    Ok(Ok(Some(heard))) => pending.push_back(heard),
+                let bound = local.timing.status_interval * 2;
+                match tokio::time::timeout(bound, send_status(&local)).await {
+                    Ok(Ok(Some(contact))) => pending.push_back(contact),
                     Ok(Ok(None)) => {}
                     Ok(Err(error)) => tracing::debug!(error, "heartbeat failed"),
                     Err(_) => tracing::debug!("heartbeat timed out"),
@@ -66,7 +66,7 @@ pub(crate) async fn run(local: Arc<Local>) {
 
 /// Sends one heartbeat. Returns the next position that proves that this replica is caught up, and the time
 /// for which it does.
-pub(crate) async fn beat(local: &Local) -> Result<Option<(Position, MonoMs)>, String> {
+pub(crate) async fn send_status(local: &Local) -> Result<Option<(Position, MonoMs)>, String> {
     let Some(leader) = local.leader() else {
         return Ok(None);
     };
@@ -85,14 +85,14 @@ pub(crate) async fn beat(local: &Local) -> Result<Option<(Position, MonoMs)>, St
     let response = client.beat(request(local, leader)).await;
     let response = response.map_err(|e| e.to_string())?;
     let pulse = match response.into_inner().result {
-        Some(BeatResult::Pulse(pulse)) => pulse,
-        Some(BeatResult::NotMember(_)) => {
+        Some(HeartbeatResult::Pulse(pulse)) => pulse,
+        Some(HeartbeatResult::NotMember(_)) => {
             if !local.removed.swap(true, Ordering::Relaxed) {
                 tracing::error!(replica = %local.me.replica, "was removed from the cluster");
             }
             return Ok(None);
         }
-        Some(BeatResult::NotLeader(_)) | None => return Ok(None),
+        Some(HeartbeatResult::NotLeader(_)) | None => return Ok(None),
     };
     local.removed.store(false, Ordering::Relaxed);
     if pulse.differs {
@@ -101,7 +101,7 @@ pub(crate) async fn beat(local: &Local) -> Result<Option<(Position, MonoMs)>, St
     }
     let pushed = local.clock.synchronize(UnixMs(pulse.clock_ms));
     local.views.clock_pushed(pushed);
-    local.peer_status.set_reports(pulse.heard);
+    local.peer_status.set_reports(pulse.reports);
     local
         .peer_status
         .set_health(health_from_wire(pulse.replica_health));
@@ -136,12 +136,16 @@ fn request(local: &Local, to: ReplicaId) -> wire::BeatRequest {
 }
 
 /// Handles a heartbeat as the leader.
-pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest) -> BeatResult {
+pub(crate) fn answer(
+    local: &Local,
+    from: ReplicaId,
+    request: &wire::BeatRequest,
+) -> HeartbeatResult {
     if !local.leads() {
-        return BeatResult::NotLeader(wire::Empty {});
+        return HeartbeatResult::NotLeader(wire::Empty {});
     }
     if local.was_removed(from) {
-        return BeatResult::NotMember(wire::Empty {});
+        return HeartbeatResult::NotMember(wire::Empty {});
     }
     let now = local.clock.mono();
     // A replica that is being removed still gets a response, but has no influence.
@@ -163,14 +167,14 @@ pub(crate) fn answer(local: &Local, from: ReplicaId, request: &wire::BeatRequest
         };
         local.peer_status.set_report(from, report);
     }
-    BeatResult::Pulse(wire::Pulse {
+    HeartbeatResult::Pulse(wire::Pulse {
         differs: differs(local, from, request),
         clock_ms: local.stamper.stamp().unwrap_or(local.clock.now()).0,
         confirmed: local.confirmed().map(|confirmed| wire::Confirmed {
             position: confirmed.position.0,
             age_ms: millis(local.clock.boot().since(confirmed.as_of)),
         }),
-        heard: local.peer_status.reports(),
+        reports: local.peer_status.reports(),
         replica_health: health_to_wire(local.peer_status.health()),
     })
 }

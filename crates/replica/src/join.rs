@@ -28,7 +28,7 @@ use crate::security::{Security, sign_join};
 /// Timeout of a `Hello` call to a peer.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Pause between two rounds over all peers.
+/// Delay between two rounds over all peers.
 const ASK_EVERY: Duration = Duration::from_millis(300);
 
 /// Interval between checks for a leader.
@@ -49,7 +49,7 @@ pub(crate) async fn find_place(
     identity: &DiskIdentity,
     peer_address: &str,
 ) -> Result<Member, Error> {
-    let newcomer = Joiner {
+    let joiner = Joiner {
         config,
         peers,
         security,
@@ -65,7 +65,7 @@ pub(crate) async fn find_place(
         for (peer, answer) in others.iter().zip(&hellos) {
             match answer {
                 Ok(answer) if answer.replica != 0 => {
-                    match newcomer.join(peer, &answer.challenge).await {
+                    match joiner.join(peer, &answer.challenge).await {
                         Ok(member) => return Ok(member),
                         Err(Unjoined::Never(error)) => return Err(error),
                         Err(Unjoined::NotYet(error)) => {
@@ -78,7 +78,7 @@ pub(crate) async fn find_place(
             }
         }
         let hellos: Result<Vec<_>, _> = hellos.into_iter().collect();
-        if let Some(expect) = newcomer.expect()
+        if let Some(expect) = joiner.expect()
             && let Ok(hellos) = hellos
             && may_found(expect, (identity.installation, peer_address), &hellos)
         {

@@ -18,14 +18,14 @@ use crate::local::Local;
 /// The tasks of the leader, idle on other replicas.
 pub(crate) struct LeaderTasks {
     leader: Mutex<Leader>,
-    beats: Notify,
+    heartbeats: Notify,
 }
 
 impl LeaderTasks {
     pub(crate) fn new(lost_after: Duration) -> Self {
         Self {
             leader: Mutex::new(Leader::new(lost_after)),
-            beats: Notify::new(),
+            heartbeats: Notify::new(),
         }
     }
 
@@ -38,7 +38,7 @@ impl LeaderTasks {
         now: MonoMs,
     ) {
         self.with(|leader| leader.heartbeat(replica, session, eligible, now));
-        self.beats.notify_one();
+        self.heartbeats.notify_one();
     }
 
     fn with<T>(&self, f: impl FnOnce(&mut Leader) -> T) -> T {
@@ -108,7 +108,7 @@ pub(crate) async fn run(local: Arc<Local>) {
         };
         tokio::select! {
             () = sleep => {}
-            () = local.leader_tasks.beats.notified() => {}
+            () = local.leader_tasks.heartbeats.notified() => {}
             changed = applied.changed(), if leading.is_some() => if changed.is_err() { return },
             changed = metrics.changed() => if changed.is_err() { return },
         }

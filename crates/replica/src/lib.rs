@@ -7,7 +7,7 @@
 //! | --- | --- |
 //! | disk | `durable` (sled and fsync), `guard`, `identity`, `disk` |
 //! | Raft's storage | `log` and its `log_cache`, `machine` and its `recorder`, `snapshot`, `stored` (the format of Raft's data) |
-//! | messages | `peers` (connections), `network` (to others), `server` (from others), `newcomers` (limits), `security` |
+//! | messages | `peers` (connections), `network` (to others), `server` (from others), `join_limiter` (limits), `security` |
 //! | writes | `propose` (local or forwarded), `batch` (group commit) |
 //! | reads | `view` (published states), `heartbeat` (staleness, the cluster clock) |
 //! | membership | `join` (start or join a cluster), `members` (voters and standbys), `elections` |
@@ -34,6 +34,7 @@ mod handover;
 mod heartbeat;
 mod identity;
 mod join;
+mod join_limiter;
 mod leader_tasks;
 mod local;
 mod log;
@@ -43,7 +44,6 @@ mod machine;
 mod members;
 mod metrics;
 mod network;
-mod newcomers;
 mod node;
 mod peer_status;
 mod peers;

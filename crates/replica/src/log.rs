@@ -24,7 +24,7 @@ use openraft::{
 };
 use tokio::sync::watch;
 
-use crate::durable::{Change, Damage, FORMAT, Store, StoreError, SyncPolicy, Table};
+use crate::durable::{Damage, FORMAT, Store, StoreError, SyncPolicy, Table, TableChange};
 use crate::guard::{Claims, Guard};
 use crate::log_cache::LogCache;
 use crate::raft::{Entry, TypeConfig};
@@ -144,7 +144,7 @@ impl LogStore {
         let end = index.saturating_add(1).to_be_bytes();
         loop {
             let old = self.log.range(Bound::Unbounded, Bound::Excluded(&end));
-            let changes: Vec<Change> = old
+            let changes: Vec<TableChange> = old
                 .take(REMOVE_MAX)
                 .map(|record| record.map(|(key, _)| (key, None)))
                 .collect::<Result<_, _>>()?;
@@ -416,7 +416,7 @@ fn read<T: serde::de::DeserializeOwned>(meta: &Table, key: &[u8]) -> Result<Opti
         .transpose()?)
 }
 
-fn write<T: serde::Serialize>(key: &[u8], value: &T) -> Change {
+fn write<T: serde::Serialize>(key: &[u8], value: &T) -> TableChange {
     (key.to_vec(), Some(encode(value)))
 }
 

@@ -27,9 +27,9 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::clock::Timekeeper;
-use crate::durable::{Change, Damage, Digest, Store, StoreError, Table};
+use crate::durable::{Damage, Digest, Store, StoreError, Table, TableChange};
 use crate::raft::{Entry, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::recorder::{self, Changes, Recorder, Writer};
+use crate::recorder::{self, RecordChanges, Recorder, Writer};
 use crate::snapshot::SnapshotData;
 use crate::stored::{Mark, Members};
 use crate::synced::Synced;
@@ -193,7 +193,7 @@ impl Machine {
         check_invariants(&self.state);
         let index = self.applied.map(|id| id.index);
         self.views.publish(&self.state, index, touched.clone());
-        let changes = Changes {
+        let changes = RecordChanges {
             state: self.views.state(),
             keys: touched,
             applied: self.applied,
@@ -259,7 +259,7 @@ impl Machine {
 }
 
 impl RaftStateMachine<TypeConfig> for Machine {
-    type SnapshotBuilder = Builder;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(
         &mut self,
@@ -277,10 +277,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         applied.map_err(|e| StorageIOError::write_state_machine(AnyError::new(&e)).into())
     }
 
-    async fn get_snapshot_builder(&mut self) -> Builder {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         self.snapshots_taken += 1;
         let last = self.applied.map_or("none".to_owned(), |id| id.to_string());
-        Builder {
+        SnapshotBuilder {
             store: self.store.clone(),
             meta: SnapshotMeta {
                 last_log_id: self.applied,
@@ -320,7 +320,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
 }
 
 /// Takes one snapshot.
-pub(crate) struct Builder {
+pub(crate) struct SnapshotBuilder {
     store: Store,
     meta: SnapshotMeta,
     state: Arc<State>,
@@ -328,7 +328,7 @@ pub(crate) struct Builder {
     written: watch::Receiver<Option<u64>>,
 }
 
-impl RaftSnapshotBuilder<TypeConfig> for Builder {
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError<u64>> {
         // The log is purged after a snapshot, so the records have to be on the disk first.
         let signature = self.meta.signature();
@@ -385,13 +385,13 @@ pub(crate) fn write_first(
 /// Writes all records of a snapshot, and then their summary.
 fn write(table: &Table, meta: &SnapshotMeta, state: &State) -> Result<Digest, StoreError> {
     // Remove the records of an interrupted installation.
-    let old: Vec<Change> = table
+    let old: Vec<TableChange> = table
         .all()
         .map(|record| record.map(|(key, _)| (key, None)))
         .collect::<Result<_, _>>()?;
     table.apply(old)?;
     let mut digest = Digest::default();
-    let mut changes: Vec<Change> = Vec::new();
+    let mut changes: Vec<TableChange> = Vec::new();
     let mut bytes = 0;
     for (key, value) in state.records() {
         bytes += value.len();

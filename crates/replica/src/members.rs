@@ -108,16 +108,16 @@ fn observe(
     observer: &mut Observer,
 ) -> RegisteredReplicas {
     let now = local.clock.boot();
-    let heard = local.peer_status.each(|report| report.at);
+    let last_contact = local.peer_status.each(|report| report.at);
     let contact = |id: &ReplicaId| Contact {
-        heard: match *id == local.me.replica {
+        last_contact: match *id == local.me.replica {
             true => Some(now),
-            false => heard.get(id).copied(),
+            false => last_contact.get(id).copied(),
         },
         caught_up: is_near(metrics, id.0),
     };
     let contacts = state.replicas.keys().map(|id| (*id, contact(id)));
-    let health = observer.judge(&contacts.collect(), now);
+    let health = observer.assess(&contacts.collect(), now);
     local.peer_status.set_health(health.clone());
     health
 }
@@ -164,7 +164,7 @@ pub(crate) async fn vote_removed(local: &Local, replica: ReplicaId) -> Result<()
         while votes(local, replica) && !local.removed.load(Ordering::Relaxed) {
             // The leader may stop replicating to this replica before the change arrives; then the heartbeats
             // report it.
-            let _ = tokio::time::timeout(local.timing.beat, metrics.changed()).await;
+            let _ = tokio::time::timeout(local.timing.status_interval, metrics.changed()).await;
         }
     };
     let removed = tokio::time::timeout(STEP_DEADLINE, removed).await;

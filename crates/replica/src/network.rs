@@ -43,7 +43,7 @@ pub(crate) struct Network {
     pub(crate) log: Synced,
     /// Time after which a leader whose disk does not answer stops sending, so that another replica is elected.
     pub(crate) disk_timeout: Duration,
-    /// Pause between two tries to reach a peer: short, so that a restarted replica is reached by its leader
+    /// Delay between two tries to reach a peer: short, so that a restarted replica is reached by its leader
     /// before it stands for election.
     pub(crate) retry: Duration,
     /// Timeout of one snapshot.
@@ -51,11 +51,11 @@ pub(crate) struct Network {
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
-    type Network = Link;
+    type Network = PeerLink;
 
-    async fn new_client(&mut self, target: u64, node: &Peer) -> Link {
-        Link {
-            route: Route {
+    async fn new_client(&mut self, target: u64, node: &Peer) -> PeerLink {
+        PeerLink {
+            route: PeerRoute {
                 network: self.clone(),
                 to: ReplicaId(target),
                 address: node.address.clone(),
@@ -70,8 +70,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 const APPEND_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The connection to one peer.
-pub(crate) struct Link {
-    route: Route,
+pub(crate) struct PeerLink {
+    route: PeerRoute,
     /// The running append. openraft stops waiting and repeats the request for the same entries; it then gets
     /// the response to the first one.
     appending: Option<Appending>,
@@ -86,7 +86,7 @@ struct Appending {
     answer: AbortOnDropHandle<AppendAnswer>,
 }
 
-impl Link {
+impl PeerLink {
     async fn append(&mut self, request: AppendEntriesRequest<TypeConfig>) -> AppendAnswer {
         let last = request.entries.last().map(|entry| entry.log_id);
         if last.is_none() {
@@ -127,14 +127,14 @@ impl Link {
 
 /// Address and state of one peer.
 #[derive(Clone)]
-struct Route {
+struct PeerRoute {
     network: Network,
     to: ReplicaId,
     /// The address from its join.
     address: String,
 }
 
-impl Route {
+impl PeerRoute {
     fn client(&self, lane: Lane) -> Result<PeerClient, Status> {
         let known = self.network.peer_status.address(self.to);
         let address = known.as_ref().unwrap_or(&self.address);
@@ -235,7 +235,7 @@ impl Route {
     }
 }
 
-impl RaftNetwork<TypeConfig> for Link {
+impl RaftNetwork<TypeConfig> for PeerLink {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,

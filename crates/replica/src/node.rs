@@ -49,9 +49,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A running replica. Clones share it. Dropping the last one stops it like a crash;
 /// [`shutdown`](Self::shutdown) stops it in good order.
 #[derive(Clone)]
-pub struct Node(Arc<Inner>);
+pub struct Node(Arc<NodeInner>);
 
-struct Inner {
+struct NodeInner {
     local: Arc<Local>,
     identity: DiskIdentity,
     data_dir: PathBuf,
@@ -169,7 +169,7 @@ impl Node {
             (peers, peer_status),
             &config,
         );
-        let node = Self(Arc::new(Inner {
+        let node = Self(Arc::new(NodeInner {
             local: Arc::new(local),
             identity,
             data_dir: config.data_dir.clone(),
@@ -314,7 +314,7 @@ impl Node {
     /// answers.
     pub async fn replace_authority(&self, by: Option<Origin>) -> Result<(), Error> {
         let built_in = self.0.security.built_in();
-        let built_in = built_in.ok_or(Error::Refused(Refusal::NoAuthority))?;
+        let built_in = built_in.ok_or(Error::Refused(Refusal::NoClusterCa))?;
         built_in.replace(&self.0.local, by).await
     }
 
@@ -332,7 +332,7 @@ impl Node {
             if !matches!(error, Error::NoMajority { .. }) || Instant::now() > deadline {
                 return Err(error);
             }
-            tokio::time::sleep(local.timing.beat).await;
+            tokio::time::sleep(local.timing.status_interval).await;
         }
         // Not earlier: a single voter has the only complete copy until a standby has its vote.
         let mut identity = self.0.identity;
@@ -344,9 +344,9 @@ impl Node {
     pub async fn drain(&self) {
         let local = &self.0.local;
         local.draining.store(true, Ordering::Relaxed);
-        let bound = local.timing.beat * 2;
+        let bound = local.timing.status_interval * 2;
         // If this heartbeat is lost, the next one reports it.
-        let _ = tokio::time::timeout(bound, heartbeat::beat(local)).await;
+        let _ = tokio::time::timeout(bound, heartbeat::send_status(local)).await;
     }
 
     /// Returns the reason when the replica stops because of an error, such as a failed disk. The process has

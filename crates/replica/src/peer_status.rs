@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_address_is_used_whether_it_was_heard_or_registered() {
+    fn the_newest_address_is_used_whether_it_was_reported_or_registered() {
         let (peers, views) = peer_status();
         let address = || peers.address(ReplicaId(2)).unwrap();
         assert_eq!(address(), "old");

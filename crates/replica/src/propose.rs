@@ -23,7 +23,7 @@ use crate::forward::Forwarded;
 use crate::local::Local;
 use crate::peers::was_not_sent;
 
-/// Pause between two tries, unless a leader is elected.
+/// Delay between two tries, unless a leader is elected.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// The result of one attempt.

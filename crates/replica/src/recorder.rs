@@ -27,7 +27,7 @@ const WRITE_EVERY: Duration = Duration::from_millis(50);
 const DIGEST_EVERY: u64 = 64;
 
 /// The newest state, and the records that changed since the last write.
-pub(crate) struct Changes {
+pub(crate) struct RecordChanges {
     pub(crate) state: Arc<State>,
     pub(crate) keys: Vec<Key>,
     pub(crate) applied: Option<LogId<u64>>,
@@ -46,7 +46,7 @@ pub(crate) struct Writer {
 
 /// The thread of a [`Writer`]. It ends when this is dropped, after all changes are written.
 pub(crate) struct Recorder {
-    queue: mpsc::Sender<Changes>,
+    queue: mpsc::Sender<RecordChanges>,
     thread: JoinHandle<Result<Writer, StoreError>>,
 }
 
@@ -66,7 +66,7 @@ impl Recorder {
     }
 
     /// Writes changes soon; `false` if an earlier write failed.
-    pub(crate) fn write(&self, changes: Changes) -> bool {
+    pub(crate) fn write(&self, changes: RecordChanges) -> bool {
         self.queue.send(changes).is_ok()
     }
 
@@ -83,7 +83,7 @@ impl Recorder {
 }
 
 impl Writer {
-    fn run(mut self, queue: &mpsc::Receiver<Changes>) -> Result<Self, StoreError> {
+    fn run(mut self, queue: &mpsc::Receiver<RecordChanges>) -> Result<Self, StoreError> {
         let mut next = Instant::now();
         while let Ok(mut changes) = queue.recv() {
             while !changes.are_compared()
@@ -100,7 +100,7 @@ impl Writer {
         Ok(self)
     }
 
-    fn write(&mut self, changes: &Changes) -> Result<(), StoreError> {
+    fn write(&mut self, changes: &RecordChanges) -> Result<(), StoreError> {
         let records = changes
             .keys
             .iter()
@@ -124,7 +124,7 @@ impl Writer {
     }
 }
 
-impl Changes {
+impl RecordChanges {
     fn are_compared(&self) -> bool {
         self.applied
             .is_some_and(|applied| applied.index.is_multiple_of(DIGEST_EVERY))

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
-use evermint_core::command::{Command, RecordRefusals};
+use evermint_core::command::{Command, RecordDeniedCalls};
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
-use evermint_protocol::refusals::DeniedCallGroups;
+use evermint_protocol::denied_calls::DeniedCallGroups;
 use tokio::sync::Notify;
 use tonic::{Code, Status};
 
@@ -21,7 +21,7 @@ use crate::propose;
 const METHOD: &str = "/replica.v1.Admission/Join";
 
 /// Minimum pause between two records.
-const PAUSE: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reason why a join was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -95,7 +95,7 @@ pub(crate) async fn record(local: Arc<Local>) {
     loop {
         refused.more.notified().await;
         let calls = refused.lock().take(REFUSED_MAX);
-        let command = Command::RecordRefusals(RecordRefusals {
+        let command = Command::RecordDeniedCalls(RecordDeniedCalls {
             calls: calls.clone(),
         });
         if let Err(error) = propose::propose(&local, command).await {
@@ -107,6 +107,6 @@ pub(crate) async fn record(local: Arc<Local>) {
         if !refused.lock().is_empty() {
             refused.more.notify_one();
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(INTERVAL).await;
     }
 }

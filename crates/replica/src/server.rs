@@ -33,9 +33,9 @@ use uuid::Uuid;
 use crate::config::Config;
 use crate::heartbeat;
 use crate::identity::Member;
+use crate::join_limiter::{self, JoinLimiter};
 use crate::local::Local;
 use crate::network::next_part;
-use crate::newcomers::{self, JoinLimiter};
 use crate::peers::MESSAGE_BYTES_MAX;
 use crate::propose;
 use crate::raft::{Peer, SnapshotMeta};
@@ -138,13 +138,13 @@ impl ServerState {
         }
         let candidate = match sent {
             MessageKind::Ballot(ballot) => ballot.map(|ballot| ballot.candidate),
-            MessageKind::Beat | MessageKind::Call => None,
+            MessageKind::Heartbeat | MessageKind::Call => None,
         };
         if candidate.is_some_and(|candidate| candidate != from.0) {
             let problem = format!("replica {from} sent the id of another replica");
             return Err(Status::permission_denied(problem));
         }
-        if !matches!(sent, MessageKind::Beat) && local.was_removed(from) {
+        if !matches!(sent, MessageKind::Heartbeat) && local.was_removed(from) {
             let problem = format!("replica {from} was removed from this cluster");
             return Err(Status::failed_precondition(problem));
         }
@@ -174,7 +174,7 @@ impl ServerState {
 enum MessageKind<'a> {
     /// A message from a candidate or leader, which has to be its sender.
     Ballot(Option<&'a wire::Ballot>),
-    Beat,
+    Heartbeat,
     Call,
 }
 
@@ -302,7 +302,9 @@ impl Replica for Service {
     ) -> Result<Response<wire::BeatResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, MessageKind::Beat)?;
+        let local = self
+            .0
+            .meant(&extensions, envelope, MessageKind::Heartbeat)?;
         let from = request.envelope.as_ref().map_or(0, |e| e.from);
         let result = Some(heartbeat::answer(local, ReplicaId(from), &request));
         Ok(Response::new(wire::BeatResponse { result }))
@@ -431,7 +433,7 @@ impl ServerState {
             }
             Security::Files(_) | Security::Plain => {
                 if let Security::Files(files) = &self.security {
-                    files.check_newcomer(&local.views.state(), &request.peer_address)?;
+                    files.check_joining_host(&local.views.state(), &request.peer_address)?;
                 }
                 if let Some(names) = self.security.names() {
                     // A new replica has no id yet, but it has an address.
@@ -531,7 +533,8 @@ pub(crate) fn serve(
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let members = InterceptedService::new(members, ProofVerifier(Arc::clone(&state.keyring)));
     let admission = AdmissionServer::new(Service(state.clone()));
-    let newcomers = JoinLimiter::new(admission.max_decoding_message_size(newcomers::BYTES_MAX));
+    let join_limiter =
+        JoinLimiter::new(admission.max_decoding_message_size(join_limiter::BYTES_MAX));
     let mut server = Server::builder()
         .max_concurrent_streams(STREAMS_MAX)
         // When this replica was busy for a moment, others cancel many calls at the same time.
@@ -542,7 +545,7 @@ pub(crate) fn serve(
     }
     let tls = state.security.server();
     let incoming = ConnectionLimiter::new(incoming, ConnectionLimits::default());
-    let router = server.add_service(members).add_service(newcomers);
+    let router = server.add_service(members).add_service(join_limiter);
     async move {
         let graceful = stop.clone().cancelled_owned();
         let serving = async {

@@ -44,7 +44,7 @@ pub struct Status {
     /// Only on the leader: how many log entries each other replica is behind; `None` if unknown.
     pub lag: BTreeMap<ReplicaId, Option<u64>>,
     /// The status of the members, as the leader knows them.
-    pub heard: BTreeMap<ReplicaId, ReplicaStatus>,
+    pub reports: BTreeMap<ReplicaId, ReplicaStatus>,
     /// Time since the replica was last known to be caught up.
     pub staleness: Option<Duration>,
     /// Bytes of its store on disk.
@@ -132,7 +132,7 @@ pub(crate) async fn of(local: &Local, disk_bytes: u64) -> Status {
         health,
         shards,
         lag: members::lag(&metrics),
-        heard: heard(local, &state),
+        reports: reports(local, &state),
         staleness: local.staleness(),
         disk_bytes,
         stopped: match metrics.running_state {
@@ -144,7 +144,7 @@ pub(crate) async fn of(local: &Local, disk_bytes: u64) -> Status {
 }
 
 /// Returns the status of all members, with the current one of this replica.
-fn heard(local: &Local, state: &State) -> BTreeMap<ReplicaId, ReplicaStatus> {
+fn reports(local: &Local, state: &State) -> BTreeMap<ReplicaId, ReplicaStatus> {
     let me = local.me.replica;
     local.peer_status.set_report(me, local.report());
     let date = state.date(local.clock.now());

@@ -9,9 +9,9 @@ use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::raft::TypeConfig;
 
-struct Builder;
+struct SuiteBuilder;
 
-impl StoreBuilder<TypeConfig, LogStore, Machine, tempfile::TempDir> for Builder {
+impl StoreBuilder<TypeConfig, LogStore, Machine, tempfile::TempDir> for SuiteBuilder {
     async fn build(&self) -> Result<(tempfile::TempDir, LogStore, Machine), StorageError<u64>> {
         let dir = tempfile::tempdir().unwrap();
         let policy = SyncPolicy::Durable;
@@ -25,5 +25,5 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, tempfile::TempDir> for Builder 
 
 #[test]
 fn the_store_passes_the_storage_suite_of_openraft() {
-    Suite::test_all(Builder).unwrap();
+    Suite::test_all(SuiteBuilder).unwrap();
 }

@@ -46,7 +46,7 @@ impl Synced {
         })))
     }
 
-    /// Notes that a sync has started.
+    /// Records that a sync has started.
     pub(crate) fn begin(&self) {
         self.0.send_if_modified(|disk| {
             if disk.running == 0 {
@@ -57,7 +57,7 @@ impl Synced {
         });
     }
 
-    /// Notes that a sync of the log up to `last` has ended.
+    /// Records that a sync of the log up to `last` has ended.
     pub(crate) fn end(&self, last: Option<Mark>, result: &io::Result<()>) {
         self.0.send_modify(|disk| {
             disk.running -= 1;
@@ -69,7 +69,7 @@ impl Synced {
         });
     }
 
-    /// Notes that the log was truncated to `last`, and that all of it is on the disk.
+    /// Records that the log was truncated to `last`, and that all of it is on the disk.
     pub(crate) fn set(&self, last: Option<Mark>) {
         self.0.send_modify(|disk| disk.last = last);
     }

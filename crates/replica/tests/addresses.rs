@@ -31,11 +31,11 @@ async fn a_moved_replica_and_one_other_are_a_majority() {
     let mut cluster = cluster(3).await;
     // The leader is lost, and another replica restarts with a new address.
     let place = leader(&cluster).await;
-    let (_home, dead) = cluster.remove(place);
+    let (_home, failed) = cluster.remove(place);
     let (mut home, moving) = cluster.remove(0);
     moving.shutdown().await;
-    dead.shutdown().await;
-    drop((moving, dead));
+    failed.shutdown().await;
+    drop((moving, failed));
     home.address = Home::new().address;
     let moved = home.restart().await;
     serves(&moved, 1).await;

@@ -283,7 +283,7 @@ fn connect_by(site: &Site, state: &State, node: &Node, names: Vec<String>) -> Ch
     let keys = state.data_keys.iter();
     ring.load(keys.map(|(id, key)| (*id, key.as_ref())))
         .unwrap();
-    let signs = ring.open(&Context::Authority, &authority.key).unwrap();
+    let signs = ring.open(&Context::ClusterCa, &authority.key).unwrap();
     let signs = KeyPair::try_from(&PrivatePkcs8KeyDer::from(signs.expose())).unwrap();
     let certificate = CertificateDer::from(authority.certificate.clone());
     let issuer = Issuer::from_ca_cert_der(&certificate, signs).unwrap();
@@ -318,13 +318,15 @@ async fn another_authority_takes_over_across_restarts_and_the_former_one_opens_n
     let cluster = first.state().replicas[&ReplicaId(1)].installation;
     let cluster = cluster.0.to_be_bytes();
     let ring = Keyring::new(site.kek.clone());
-    let beat = || wire::BeatRequest {
+    let heartbeat = || wire::BeatRequest {
         envelope: envelope(&cluster, 2, 1),
         ..wire::BeatRequest::default()
     };
     let attack = async |node: &Node| {
         let channel = connect_by(&site, &stolen, node, vec![name(node, 2)]);
-        member(&channel, &ring, (&cluster, 2, 1)).beat(beat()).await
+        member(&channel, &ring, (&cluster, 2, 1))
+            .beat(heartbeat())
+            .await
     };
     attack(&first).await.unwrap();
 
@@ -366,7 +368,9 @@ async fn another_authority_takes_over_across_restarts_and_the_former_one_opens_n
     });
     refused.await;
     let channel = connect(&site, &first, vec![name(&first, 2)]);
-    let good = member(&channel, &ring, (&cluster, 2, 1)).beat(beat()).await;
+    let good = member(&channel, &ring, (&cluster, 2, 1))
+        .beat(heartbeat())
+        .await;
     good.unwrap();
 }
 
@@ -381,20 +385,23 @@ async fn a_replica_speaks_for_itself_alone() {
     let cluster = cluster.0.to_be_bytes();
     let ring = Keyring::new(site.kek.clone());
     let as_replica = |channel: &Channel, from| member(channel, &ring, (&cluster, from, 1));
-    let beat = |from| wire::BeatRequest {
+    let heartbeat = |from| wire::BeatRequest {
         envelope: envelope(&cluster, from, 1),
         ..wire::BeatRequest::default()
     };
     let channel = connect(&site, &first, vec![name(&first, 2)]);
-    as_replica(&channel, 2).beat(beat(2)).await.unwrap();
+    as_replica(&channel, 2).beat(heartbeat(2)).await.unwrap();
     for (what, from) in [("the receiver", 1), ("nobody yet", 9)] {
-        let refused = as_replica(&channel, from).beat(beat(from)).await;
+        let refused = as_replica(&channel, from).beat(heartbeat(from)).await;
         let status = refused.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied, "{what}: {status}");
         assert!(status.message().contains("not that of"), "{what}: {status}");
     }
     // The proof of one replica does not cover messages in the name of another.
-    let status = as_replica(&channel, 2).beat(beat(1)).await.unwrap_err();
+    let status = as_replica(&channel, 2)
+        .beat(heartbeat(1))
+        .await
+        .unwrap_err();
     assert!(status.message().contains("another sender"), "{status}");
     // The message is in its own name, but has the ballot of another replica.
     let vote = |candidate| wire::VoteRequest {
@@ -419,7 +426,7 @@ async fn a_replica_speaks_for_itself_alone() {
         vec![name(&first, 1), name(&first, 3)],
     ] {
         let channel = connect(&site, &first, names);
-        let refused = as_replica(&channel, 2).beat(beat(2)).await;
+        let refused = as_replica(&channel, 2).beat(heartbeat(2)).await;
         let status = refused.unwrap_err();
         assert_eq!(status.code(), Code::PermissionDenied, "{status}");
     }

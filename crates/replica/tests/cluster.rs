@@ -343,9 +343,9 @@ async fn deleted_secrets_stay_in_the_log_until_a_replica_that_is_away_has_caught
     }
     let back = home.restart().await;
     until("all logs are purged", || async {
-        let heard = back.status().await.heard;
-        let purged = heard.values().all(|r| r.erased >= deleted.position);
-        (heard.len() == 3 && purged).then_some(())
+        let reports = back.status().await.reports;
+        let purged = reports.values().all(|r| r.erased >= deleted.position);
+        (reports.len() == 3 && purged).then_some(())
     })
     .await;
 }
@@ -371,8 +371,8 @@ async fn deleted_secrets_leave_the_log_although_a_replica_stays_away() {
     let delete = Command::DeleteProvider(DeleteProvider { id: ProviderId(1) });
     let deleted = first.propose(delete).await.unwrap();
     until("the log is purged", || async {
-        let heard = first.status().await.heard;
-        (heard[&first.identity().0].erased >= deleted.position).then_some(())
+        let reports = first.status().await.reports;
+        (reports[&first.identity().0].erased >= deleted.position).then_some(())
     })
     .await;
 }
@@ -415,8 +415,8 @@ async fn a_deleted_secret_leaves_every_log_and_any_replica_can_tell() {
     for (_, node) in &cluster {
         let status = until("all logs are cut behind it", || async {
             let status = node.status().await;
-            let cut = |heard: &ReplicaStatus| heard.erased >= deleted.position;
-            let all = status.heard.len() == 3 && status.heard.values().all(cut);
+            let cut = |report: &ReplicaStatus| report.erased >= deleted.position;
+            let all = status.reports.len() == 3 && status.reports.values().all(cut);
             all.then_some(status)
         })
         .await;

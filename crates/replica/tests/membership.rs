@@ -147,26 +147,26 @@ async fn a_second_replica_that_joins_for_a_try_and_is_deleted_does_not_stop_writ
 async fn a_healthy_replica_is_not_removed_while_its_vote_is_needed() {
     let mut cluster = cluster(3).await;
     let place = (leader(&cluster).await + 1) % 3;
-    let (home, dead) = cluster.remove(place);
-    let dead_id = dead.identity().0;
-    dead.shutdown().await;
-    drop((home, dead));
+    let (home, failed) = cluster.remove(place);
+    let failed_id = failed.identity().0;
+    failed.shutdown().await;
+    drop((home, failed));
     let nodes = [&cluster[0].1, &cluster[1].1];
     for node in nodes {
         until("its silence is noticed", || async {
             let health = node.status().await.health;
-            matches!(health[&dead_id], VoterHealth::Silent | VoterHealth::Lost).then_some(())
+            matches!(health[&failed_id], VoterHealth::Silent | VoterHealth::Lost).then_some(())
         })
         .await;
     }
     for (asked, healthy) in [(nodes[0], nodes[1]), (nodes[1], nodes[0])] {
         let refused = asked.remove_replica(None, healthy.identity().0).await;
         let refused = refused.unwrap_err().to_string();
-        let named = format!("replica {dead_id} does not answer");
+        let named = format!("replica {failed_id} does not answer");
         assert!(refused.contains(&named), "{refused}");
         write(asked, u128::from(healthy.identity().0.0)).await;
     }
-    nodes[0].remove_replica(None, dead_id).await.unwrap();
+    nodes[0].remove_replica(None, failed_id).await.unwrap();
     all_members(nodes).await;
     write(nodes[1], 10).await;
 }

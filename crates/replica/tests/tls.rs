@@ -186,8 +186,8 @@ async fn a_certificate_for_something_else_is_no_replicas() {
     })
     .await;
     let wiki = connect(&site, &node, "wiki.internal");
-    let mut newcomer = AdmissionClient::new(wiki.clone());
-    let hello = newcomer.hello(HelloRequest {}).await.unwrap().into_inner();
+    let mut joiner = AdmissionClient::new(wiki.clone());
+    let hello = joiner.hello(HelloRequest {}).await.unwrap().into_inner();
 
     // The client tries to add its own signing key for sandbox tokens, as a replica with any id, without the
     // key-encryption key or with another one.
@@ -231,7 +231,7 @@ async fn a_certificate_for_something_else_is_no_replicas() {
         challenge: hello.challenge.clone(),
         ..wire::JoinRequest::default()
     };
-    let refused = newcomer.join(join("wiki.internal")).await.unwrap_err();
+    let refused = joiner.join(join("wiki.internal")).await.unwrap_err();
     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     assert!(refused.message().contains("peer_allow"), "{refused}");
     let mut listed = AdmissionClient::new(connect(&site, &node, "127.0.0.2"));

@@ -59,13 +59,13 @@ pub(crate) fn run(
 }
 
 type Printed = Zeroizing<Vec<u8>>;
-type Reader = mpsc::Receiver<std::io::Result<Printed>>;
+type OutputReader = mpsc::Receiver<std::io::Result<Printed>>;
 
 /// Waits for the exit status and both outputs until the deadline.
 fn end(
     child: &mut Child,
-    output: &Reader,
-    complaints: &Reader,
+    output: &OutputReader,
+    complaints: &OutputReader,
     deadline: Instant,
 ) -> Result<(ExitStatus, Printed, Printed), String> {
     let late = || "did not exit in time and was killed".to_owned();
@@ -90,7 +90,7 @@ fn end(
 }
 
 /// Reads in a separate thread, at most one byte more than the limit.
-fn reader(source: Option<impl Read + Send + 'static>) -> Reader {
+fn reader(source: Option<impl Read + Send + 'static>) -> OutputReader {
     let (tell, told) = mpsc::channel();
     thread::spawn(move || {
         let mut kept = Zeroizing::new(Vec::with_capacity(OUTPUT_MAX + 1));

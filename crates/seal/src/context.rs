@@ -34,9 +34,9 @@ pub enum Context<'a> {
         id: SigningKeyId,
     },
     /// The private key of the cluster CA.
-    Authority,
+    ClusterCa,
     /// The private key of a replica that has not joined a cluster yet, on its disk.
-    Newcomer {
+    JoinIdentity {
         /// The id of the replica's installation.
         installation: InstallationId,
     },
@@ -88,8 +88,8 @@ impl<'a> Context<'a> {
             ]),
             Self::Journal { ticket } => encode(&[b"journal", &ticket.0.to_be_bytes()]),
             Self::SigningKey { id } => encode(&[b"signing-key", &id.0.to_be_bytes()]),
-            Self::Authority => encode(&[b"authority"]),
-            Self::Newcomer { installation } => {
+            Self::ClusterCa => encode(&[b"authority"]),
+            Self::JoinIdentity { installation } => {
                 encode(&[b"newcomer", &installation.0.to_be_bytes()])
             }
             Self::Backup { part } => encode(&[b"backup", &part.to_be_bytes()]),
@@ -103,7 +103,7 @@ impl<'a> From<&'a Place> for Context<'a> {
             Place::Value { credential, output } => Self::value(credential, output),
             Place::Material { credential, name } => Self::material(credential, name),
             Place::SigningKey(id) => Self::signing_key(*id),
-            Place::Authority | Place::NextAuthority => Self::Authority,
+            Place::ClusterCa | Place::NextClusterCa => Self::ClusterCa,
             // Revoked values were moved without resealing.
             Place::RevokedMaterial { revocation, name } => {
                 Self::material(&revocation.credential, name)
@@ -138,8 +138,8 @@ impl fmt::Display for Context<'_> {
             }
             Self::Journal { ticket } => write!(f, "the journalled result of ticket {ticket}"),
             Self::SigningKey { id } => write!(f, "signing key {id}"),
-            Self::Authority => f.write_str("the key of the certificate authority"),
-            Self::Newcomer { installation } => {
+            Self::ClusterCa => f.write_str("the key of the certificate authority"),
+            Self::JoinIdentity { installation } => {
                 write!(f, "the key of joining replica {installation}")
             }
             Self::Backup { part } => write!(f, "part {part} of the backup"),
@@ -168,8 +168,8 @@ mod tests {
             Context::journal(TicketId(1)),
             Context::journal(TicketId(2)),
             Context::signing_key(SigningKeyId(1)),
-            Context::Authority,
-            Context::Newcomer {
+            Context::ClusterCa,
+            Context::JoinIdentity {
                 installation: InstallationId(1),
             },
             Context::material(&a, ""),

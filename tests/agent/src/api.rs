@@ -30,7 +30,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 /// Decides whether a token is valid now.
-pub type Judge = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub type TokenCheck = Arc<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// A recorded request.
 #[derive(Clone, Debug)]
@@ -56,9 +56,9 @@ pub struct Api {
 
 struct Shared {
     good: Mutex<BTreeSet<String>>,
-    judge: Option<Judge>,
+    token_check: Option<TokenCheck>,
     seen: watch::Sender<Vec<Seen>>,
-    gate: watch::Sender<bool>,
+    release: watch::Sender<bool>,
     /// Bytes of endless streams that clients have read.
     produced: AtomicU64,
     /// Number of open streams.
@@ -74,22 +74,22 @@ impl Api {
         Self::with(None).await
     }
 
-    /// Starts an API that calls `judge` for every token, and records no requests.
+    /// Starts an API that calls `token_check` for every token, and records no requests.
     ///
     /// # Panics
     /// If it cannot listen.
-    pub async fn judged(judge: Judge) -> Self {
-        Self::with(Some(judge)).await
+    pub async fn checking(token_check: TokenCheck) -> Self {
+        Self::with(Some(token_check)).await
     }
 
-    async fn with(judge: Option<Judge>) -> Self {
+    async fn with(token_check: Option<TokenCheck>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("its address");
         let shared = Arc::new(Shared {
             good: Mutex::default(),
-            judge,
+            token_check,
             seen: watch::Sender::new(Vec::new()),
-            gate: watch::Sender::new(false),
+            release: watch::Sender::new(false),
             produced: AtomicU64::new(0),
             streams: watch::Sender::new(0),
         });
@@ -119,7 +119,7 @@ impl Api {
 
     /// Continues gated streams.
     pub fn open(&self) {
-        self.shared.gate.send_replace(true);
+        self.shared.release.send_replace(true);
     }
 
     /// Base URL of the API.
@@ -187,7 +187,7 @@ async fn answer(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Re
     let body: Value = serde_json::from_slice(&body).unwrap_or_default();
     let token = token_of(&head);
     let path = head.uri.path().to_owned();
-    if shared.judge.is_none() {
+    if shared.token_check.is_none() {
         let seen = Seen {
             method: head.method.to_string(),
             path: head
@@ -201,8 +201,8 @@ async fn answer(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Re
         };
         shared.seen.send_modify(|all| all.push(seen));
     }
-    let verdict = match &shared.judge {
-        Some(judge) => judge(token.clone()).await,
+    let verdict = match &shared.token_check {
+        Some(token_check) => token_check(token.clone()).await,
         None => {
             let good = shared.good.lock().unwrap_or_else(PoisonError::into_inner);
             good.contains(&token)
@@ -359,16 +359,16 @@ fn events(shared: &Arc<Shared>, path: &str, special: &str) -> Response {
         });
         return (headers, Body::from_stream(endless)).into_response();
     }
-    let gate = (special == "gated").then(|| shared.gate.subscribe());
+    let release = (special == "gated").then(|| shared.release.subscribe());
     let stalls = special == "stall";
     let events = stream::iter(wire(path))
         .enumerate()
         .then(move |(at, event)| {
             let _ = &underway;
-            let gate = gate.clone().filter(|_| at == 1);
+            let release = release.clone().filter(|_| at == 1);
             async move {
-                if let Some(mut gate) = gate {
-                    let _ = gate.wait_for(|open| *open).await;
+                if let Some(mut release) = release {
+                    let _ = release.wait_for(|open| *open).await;
                 }
                 if stalls && at == 1 {
                     std::future::pending::<()>().await;

@@ -7,7 +7,7 @@ mod bundle;
 mod gateway;
 mod tls;
 
-pub use api::{Api, Judge, Seen};
+pub use api::{Api, Seen, TokenCheck};
 pub use bundle::{bundle, credential, route, token};
 pub use gateway::Gateway;
 pub use tls::TlsFront;

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::check::Violation;
 use crate::history::{Event, FaultId, Line, Nanos};
-use crate::nemesis::{Nemesis, Struck};
+use crate::nemesis::{Injected, Nemesis};
 use crate::rng::SeededRng;
 use crate::world::World;
 
@@ -27,7 +27,7 @@ struct Score {
     begun: Vec<usize>,
     /// How often each nemesis could not inject its fault.
     missed: Vec<usize>,
-    struck: usize,
+    injected: usize,
     last: Instant,
 }
 
@@ -35,7 +35,7 @@ struct Score {
 ///
 /// # Errors
 /// If no fault could be injected for too long.
-pub async fn strike(
+pub async fn inject(
     world: &Arc<World>,
     nemeses: Vec<Box<dyn Nemesis>>,
     count: usize,
@@ -47,7 +47,7 @@ pub async fn strike(
         wanted: count,
         begun: vec![0; nemeses.len()],
         missed: vec![0; nemeses.len()],
-        struck: 0,
+        injected: 0,
         last: Instant::now(),
     }));
     let nemeses: Arc<[_]> = nemeses.into();
@@ -75,20 +75,20 @@ async fn lane(
             return Ok(());
         };
         let nemesis = &nemeses[n];
-        match nemesis.strike(world, &mut rng).await {
-            Ok(Struck::Yes) => {
+        match nemesis.inject(world, &mut rng).await {
+            Ok(Injected::Yes) => {
                 let mut score = lock(score);
-                score.struck += 1;
+                score.injected += 1;
                 score.last = Instant::now();
                 say(&format!(
                     "{}/{} {}",
-                    score.struck,
+                    score.injected,
                     score.wanted,
                     nemesis.name()
                 ));
             }
-            Ok(Struck::No) => {
-                let idle = lock(score).not_struck(n);
+            Ok(Injected::No) => {
+                let idle = lock(score).not_injected(n);
                 if idle > TIMEOUT {
                     return Err(format!("no occasion for {}", nemesis.name()));
                 }
@@ -123,7 +123,7 @@ impl Score {
     }
 
     /// Records that the nemesis could not inject its fault. Returns for how long no nemesis could.
-    fn not_struck(&mut self, n: usize) -> Duration {
+    fn not_injected(&mut self, n: usize) -> Duration {
         self.begun[n] -= 1;
         self.missed[n] += 1;
         self.last.elapsed()
@@ -131,7 +131,7 @@ impl Score {
 }
 
 /// One fault and its effects.
-struct Strike {
+struct Injection {
     name: String,
     from: Nanos,
     to: Nanos,
@@ -142,26 +142,26 @@ struct Strike {
 
 /// Returns a Markdown table with each kind of fault of `family`; `None` if the history has none.
 pub fn table(history: &[Line], family: &str, violations: &[Violation]) -> Option<String> {
-    let strikes = strikes(history, family);
-    if strikes.is_empty() {
+    let injections = injections(history, family);
+    if injections.is_empty() {
         return None;
     }
     let mut names: Vec<&str> = Vec::new();
-    for strike in &strikes {
-        if !names.contains(&strike.name.as_str()) {
-            names.push(&strike.name);
+    for injection in &injections {
+        if !names.contains(&injection.name.as_str()) {
+            names.push(&injection.name);
         }
     }
     let mut table = String::from(
         "| fault | times | violations | next write, ms: median, max | next mint of that credential, ms: median, max | failed reads |\n| --- | --- | --- | --- | --- | --- |\n",
     );
-    let mut row = |name: &str, of: &[&Strike]| {
+    let mut row = |name: &str, of: &[&Injection]| {
         let broken = violations
             .iter()
             .filter(|v| of.iter().any(|s| (s.from..=s.to).contains(&v.at)));
-        let failed: u64 = of.iter().map(|strike| strike.failed_reads).sum();
-        let write = spread(of.iter().filter_map(|strike| strike.write_ms));
-        let mint = spread(of.iter().filter_map(|strike| strike.mint_ms));
+        let failed: u64 = of.iter().map(|injection| injection.failed_reads).sum();
+        let write = spread(of.iter().filter_map(|injection| injection.write_ms));
+        let mint = spread(of.iter().filter_map(|injection| injection.mint_ms));
         let (times, broken) = (of.len(), broken.count());
         // Writing to a string cannot fail.
         let _ = writeln!(
@@ -170,10 +170,10 @@ pub fn table(history: &[Line], family: &str, violations: &[Violation]) -> Option
         );
     };
     for name in names {
-        let of: Vec<_> = strikes.iter().filter(|s| s.name == name).collect();
+        let of: Vec<_> = injections.iter().filter(|s| s.name == name).collect();
         row(name, &of);
     }
-    row("all", &strikes.iter().collect::<Vec<_>>());
+    row("all", &injections.iter().collect::<Vec<_>>());
     Some(table)
 }
 
@@ -186,8 +186,8 @@ fn spread(times: impl Iterator<Item = u64>) -> String {
     }
 }
 
-fn strikes(history: &[Line], family: &str) -> Vec<Strike> {
-    let mut strikes: Vec<(FaultId, Strike)> = Vec::new();
+fn injections(history: &[Line], family: &str) -> Vec<Injection> {
+    let mut injections: Vec<(FaultId, Injection)> = Vec::new();
     for line in history {
         match &line.event {
             Event::FaultBegins {
@@ -196,7 +196,7 @@ fn strikes(history: &[Line], family: &str) -> Vec<Strike> {
                 name,
                 ..
             } if of == family => {
-                let strike = Strike {
+                let injection = Injection {
                     name: name.clone(),
                     from: line.at,
                     to: line.at,
@@ -204,27 +204,30 @@ fn strikes(history: &[Line], family: &str) -> Vec<Strike> {
                     mint_ms: None,
                     failed_reads: 0,
                 };
-                strikes.push((*fault, strike));
+                injections.push((*fault, injection));
             }
             Event::Failover(failover) => {
-                let strike = strikes.iter_mut().find(|(id, _)| *id == failover.fault);
-                if let Some((_, strike)) = strike {
-                    strike.to = line.at;
-                    strike.write_ms = failover.write_ms;
-                    strike.mint_ms = failover.mint_ms;
-                    strike.failed_reads = failover.failed_reads;
+                let injection = injections.iter_mut().find(|(id, _)| *id == failover.fault);
+                if let Some((_, injection)) = injection {
+                    injection.to = line.at;
+                    injection.write_ms = failover.write_ms;
+                    injection.mint_ms = failover.mint_ms;
+                    injection.failed_reads = failover.failed_reads;
                 }
             }
             Event::FaultEnds { fault } => {
-                let strike = strikes.iter_mut().find(|(id, _)| id == fault);
-                if let Some((_, strike)) = strike {
-                    strike.to = strike.to.max(line.at);
+                let injection = injections.iter_mut().find(|(id, _)| id == fault);
+                if let Some((_, injection)) = injection {
+                    injection.to = injection.to.max(line.at);
                 }
             }
             _ => {}
         }
     }
-    strikes.into_iter().map(|(_, strike)| strike).collect()
+    injections
+        .into_iter()
+        .map(|(_, injection)| injection)
+        .collect()
 }
 
 #[cfg(test)]
@@ -237,7 +240,7 @@ mod tests {
         Line { at, unix_ms, event }
     }
 
-    fn strike(
+    fn inject(
         fault: FaultId,
         at: Nanos,
         name: &str,
@@ -273,9 +276,9 @@ mod tests {
     #[test]
     fn a_table_has_a_row_for_each_kind_and_one_for_all() {
         let history = [
-            strike(1, 10, "before-send", 100, Some(1_000)),
-            strike(2, 30, "after-answer", 300, None),
-            strike(3, 50, "before-send", 200, Some(3_000)),
+            inject(1, 10, "before-send", 100, Some(1_000)),
+            inject(2, 30, "after-answer", 300, None),
+            inject(3, 50, "before-send", 200, Some(3_000)),
         ]
         .concat();
         let violation = |at| Violation {
@@ -301,11 +304,11 @@ mod tests {
             wanted: 3,
             begun: vec![0, 0],
             missed: vec![0, 0],
-            struck: 0,
+            injected: 0,
             last: Instant::now(),
         };
         assert_eq!([score.next(), score.next()], [Some(0), Some(1)]);
-        score.not_struck(0);
+        score.not_injected(0);
         // A nemesis that cannot inject its fault does not delay the others.
         assert_eq!([score.next(), score.next()], [Some(0), Some(1)]);
         assert_eq!(score.next(), None);

@@ -59,7 +59,7 @@ pub enum Event {
         /// Number of the call.
         call: CallId,
         /// Name of the operator; each has one open call at a time.
-        who: String,
+        caller: String,
         /// The requested operation.
         what: Call,
     },
@@ -674,7 +674,7 @@ mod tests {
             },
             Event::Invoke {
                 call: 1,
-                who: "a".to_owned(),
+                caller: "a".to_owned(),
                 what: Call::WriteRegister {
                     register: "r".to_owned(),
                     value: 3,

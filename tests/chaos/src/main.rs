@@ -83,7 +83,7 @@ fn main() -> ExitCode {
     }
     let args = Args::parse();
     if let (true, Some(dir)) = (args.check, &args.dir) {
-        return judge(dir, &[], true);
+        return evaluate(dir, &[], true);
     }
     if let Some(Campaign::Power { .. }) = args.campaign
         && let Err(why) = enter_namespace()
@@ -96,7 +96,7 @@ fn main() -> ExitCode {
     let settings = settings(args);
     let dir = settings.dir.clone();
     let failed = run(settings, campaign);
-    judge(&dir, &failed, keep)
+    evaluate(&dir, &failed, keep)
 }
 
 fn netem(words: &[String]) -> ExitCode {
@@ -168,7 +168,7 @@ fn run(settings: Settings, campaign: Option<Campaign>) -> Vec<String> {
 
 /// Checks the history in a directory and prints the report. Removes the directory if there are no failures,
 /// unless `keep` is set.
-fn judge(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
+fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
     let history = match history::read(dir) {
         Ok(history) => history,
         Err(why) => {

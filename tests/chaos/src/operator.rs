@@ -53,7 +53,7 @@ impl Ended {
 
 /// An operator, which makes one call at a time.
 pub struct Operator {
-    who: String,
+    caller: String,
     world: Arc<World>,
     /// Random choices of this operator.
     pub rng: SeededRng,
@@ -77,12 +77,12 @@ pub struct Minting<'a> {
 
 impl Operator {
     /// Creates an operator with this name.
-    pub fn new(world: &Arc<World>, who: impl Into<String>) -> Self {
-        let who = who.into();
+    pub fn new(world: &Arc<World>, caller: impl Into<String>) -> Self {
+        let caller = caller.into();
         Self {
-            rng: SeededRng::new(world.settings.seed, &who),
+            rng: SeededRng::new(world.settings.seed, &caller),
             world: Arc::clone(world),
-            who,
+            caller,
         }
     }
 
@@ -125,7 +125,7 @@ impl Operator {
         let note = |event| self.world.recorder.note(event);
         note(Event::Invoke {
             call,
-            who: self.who.clone(),
+            caller: self.caller.clone(),
             what: what.clone(),
         });
         let sent = timeout(TIMEOUT, send(&self.world, place, &what, minting)).await;

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::history::{Event, Phase};
-use crate::nemesis::{Struck, Track, tracks};
+use crate::nemesis::{Injected, Track, tracks};
 use crate::net::Network;
 use crate::rng::SeededRng;
 use crate::sandbox::Reader;
@@ -20,7 +20,7 @@ use crate::world::World;
 use crate::{campaign, failpoint, finale, load, nemesis, start};
 
 /// Maximum duration of one fault; then the run fails.
-const STRIKE_MAX: Duration = Duration::from_secs(400);
+const INJECTION_MAX: Duration = Duration::from_secs(400);
 /// Pause between the last fault and the final checks: staleness bounds and backoffs pass.
 const HEALED: Duration = Duration::from_secs(10);
 
@@ -51,7 +51,7 @@ pub async fn kills(settings: Settings, net: Network, count: usize) -> Vec<String
         true => failpoint::install(world).map_err(|e| format!("failpoints: {e}")),
         false => Err(format!("--binary has to be {}", failpoint::PROGRAM)),
     };
-    let act = async |world: &Arc<World>| campaign::strike(world, nemesis::step::all(), count).await;
+    let act = async |world: &Arc<World>| campaign::inject(world, nemesis::step::all(), count).await;
     live(settings, net, armed, act).await
 }
 
@@ -65,10 +65,10 @@ pub async fn power(settings: Settings, net: Network, count: usize) -> Vec<String
     };
     let act = async |world: &Arc<World>| {
         let grid = grid.get().ok_or("no disks")?;
-        campaign::strike(world, nemesis::power::all(grid), count).await?;
+        campaign::inject(world, nemesis::power::all(grid), count).await?;
         let storage = nemesis::storage::all(grid);
         let others = storage.len() * count.div_ceil(10);
-        campaign::strike(world, storage, others).await?;
+        campaign::inject(world, storage, others).await?;
         let lines = grid.acknowledged.load(std::sync::atomic::Ordering::Relaxed);
         say(&format!(
             "{lines} acknowledged lines in ledgers, each read on every replica"
@@ -182,7 +182,7 @@ async fn faults(world: &Arc<World>) -> Result<(), String> {
     for track in tracks(world) {
         let track = chosen(track, &world.settings.only);
         if !track.nemeses.is_empty() {
-            running.spawn(strike(Arc::clone(world), track, until));
+            running.spawn(inject(Arc::clone(world), track, until));
         }
     }
     let all = async {
@@ -191,7 +191,7 @@ async fn faults(world: &Arc<World>) -> Result<(), String> {
         }
         Ok(())
     };
-    let bound = world.settings.length + STRIKE_MAX;
+    let bound = world.settings.length + INJECTION_MAX;
     tokio::time::timeout(bound, all)
         .await
         .map_err(|_| "a nemesis did not come to an end".to_owned())?
@@ -206,7 +206,7 @@ fn chosen(mut track: Track, only: &[String]) -> Track {
     track
 }
 
-async fn strike(world: Arc<World>, track: Track, until: Instant) {
+async fn inject(world: Arc<World>, track: Track, until: Instant) {
     let mut rng = SeededRng::new(world.settings.seed, track.name);
     let weighed: Vec<usize> = (0..track.nemeses.len())
         .flat_map(|n| std::iter::repeat_n(n, track.nemeses[n].weight() as usize))
@@ -218,8 +218,8 @@ async fn strike(world: Arc<World>, track: Track, until: Instant) {
         }
         let Some(n) = rng.pick(&weighed) else { return };
         let nemesis = &track.nemeses[n];
-        match nemesis.strike(&world, &mut rng).await {
-            Ok(Struck::Yes | Struck::No) => {}
+        match nemesis.inject(&world, &mut rng).await {
+            Ok(Injected::Yes | Injected::No) => {}
             Err(missed) => world.fail(format!(
                 "{}: {}: {missed}",
                 nemesis.family(),

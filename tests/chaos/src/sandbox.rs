@@ -1,4 +1,4 @@
-//! Sandboxes: readers of bundles that switch between replicas and record every bundle. The checks judge the
+//! Sandboxes: readers of bundles that switch between replicas and record every bundle. The checks evaluate the
 //! records later.
 
 use std::collections::HashMap;

@@ -195,7 +195,7 @@ async fn a_ticket_that_does_not_keep_others_out_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bundle_older_than_one_that_was_seen_is_caught() {
-    is_caught(Bug::NoFence, "I3", async |world| {
+    is_caught(Bug::NoReadBarrier, "I3", async |world| {
         let leader = world.leader().ok_or("no leader")?;
         let behind = world.members().find(|place| *place != leader);
         let behind = behind.ok_or("no follower")?;

@@ -28,7 +28,7 @@ let r = await token({ grant_type: 'client_credentials', scope: 'api' }, basic('c
 check('client_credentials, basic', r.status === 200 && r.expires_in === 2 && r.token_type === 'Bearer', r);
 check('access token active at once', await active(r.access_token) === true);
 await wait(3100);
-check('access token dead after expires_in', await active(r.access_token) === false);
+check('access token invalid after expires_in', await active(r.access_token) === false);
 r = await token({ grant_type: 'client_credentials' }, { authorization: `Basic ${Buffer.from('cc-basic:x').toString('base64')}` });
 check('wrong secret is 401 invalid_client', r.status === 401 && r.error === 'invalid_client', r);
 
@@ -63,7 +63,7 @@ let t = await seed('rt-000');
 const both = await Promise.all([refresh('rt-000', t), refresh('rt-000', t)]); const won = both.filter((x) => x.status === 200);
 check('concurrent double refresh: one winner', won.length === 1, both);
 r = await refresh('rt-000', won[0].refresh_token);
-check('... and the winner holds a dead grant', r.status === 400, r);
+check('... and the winner holds a invalid grant', r.status === 400, r);
 t = await seed('rt-001');
 await admin('/admin/fault', { client: 'rt-001', mode: 'drop_after', count: 1 });
 check('drop_after loses the answer', await refresh('rt-001', t).then(() => false, () => true));

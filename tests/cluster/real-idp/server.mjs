@@ -377,7 +377,7 @@ async function token(req, res) {
 // Opens the record of a token request; a known refresh token counts as shown, whatever comes of it.
 function open(arrived, req, form, fault) {
   const presented = short(form.get('refresh_token'));
-  const known = issuedRt.get(presented);              // also tokens whose family is long dead
+  const known = issuedRt.get(presented);              // also tokens whose family is long invalid
   if (known) known.uses += 1;
   return requests.open(arrived, {
     client: req.idpClient ?? null, grant: form.get('grant_type'), fault: fault?.mode ?? null, presented: presented ?? null,

@@ -6,7 +6,7 @@
 //! | [`Cluster`] | replica processes, which tests kill, pause and restart |
 //! | [`Admin`] | calls to any replica, with retries |
 //! | [`Idp`] | the issuer: the real OpenID provider in `real-idp/`, or the built-in one |
-//! | [`Gate`] | a proxy in front of the issuer that can make connecting hang |
+//! | [`StallingProxy`] | a proxy in front of the issuer that can make connecting hang |
 //! | [`Sandboxes`] | readers that switch between replicas and check every answer |
 //! | [`eventually`] | waits for a condition, with a timeout |
 //!
@@ -19,12 +19,12 @@ mod browser;
 mod canary;
 mod cluster;
 mod config;
-mod gate;
 mod hosts;
 mod idp;
 mod mints;
 mod process;
 mod sandbox;
+mod stalling_proxy;
 mod tap;
 mod wait;
 
@@ -35,9 +35,9 @@ pub use canary::Canary;
 pub use cluster::{Cluster, Replica};
 pub use config::Options;
 pub use evermint_ports::free_port;
-pub use gate::{Gate, Guest};
 pub use idp::{Family, Grant, Idp, TTL_FOR_EVER};
 pub use mints::{Mints, Refreshing};
 pub use process::Process;
-pub use sandbox::{Findings, Sandboxes, Way, digest12};
+pub use sandbox::{Findings, ReadMode, Sandboxes, digest12};
+pub use stalling_proxy::{ProxiedConnection, StallingProxy};
 pub use wait::{eventually, say, unix_ms};

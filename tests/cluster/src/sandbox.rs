@@ -35,7 +35,7 @@ const EXPIRY: u64 = 250;
 
 /// How a sandbox reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum ReadMode {
     /// Repeated requests.
     Polling,
     /// A stream.
@@ -55,7 +55,7 @@ pub struct Findings {
     /// Its name.
     pub sandbox: String,
     /// How it reads.
-    pub way: Way,
+    pub way: ReadMode,
     /// Number of bundles and stream messages.
     pub answers: u64,
     /// Number of failed requests after which another replica was asked.
@@ -89,7 +89,10 @@ impl Sandboxes {
     }
 
     /// Starts a reader for each of the sandboxes, which were registered at these log positions.
-    pub fn start(admin: &Admin, readers: impl IntoIterator<Item = (String, Way, u64)>) -> Self {
+    pub fn start(
+        admin: &Admin,
+        readers: impl IntoIterator<Item = (String, ReadMode, u64)>,
+    ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let readers = readers.into_iter().enumerate();
         let readers = readers.map(|(seed, (name, way, registered))| {
@@ -122,7 +125,7 @@ impl Sandboxes {
 }
 
 impl Findings {
-    fn new(sandbox: &str, way: Way) -> Self {
+    fn new(sandbox: &str, way: ReadMode) -> Self {
         Self {
             sandbox: sandbox.to_owned(),
             way,
@@ -230,11 +233,11 @@ impl Reader {
     async fn run(mut self) -> Findings {
         while !*self.stopped.borrow() {
             match self.findings.way {
-                Way::Polling => {
+                ReadMode::Polling => {
                     self.poll().await;
                     tokio::time::sleep(PACE).await;
                 }
-                Way::Watching => self.follow().await,
+                ReadMode::Watching => self.follow().await,
             }
         }
         self.findings

@@ -30,19 +30,19 @@ impl Tap {
         let dir: Arc<PathBuf> = Arc::new(dir.to_owned());
         let mut porter = JoinSet::new();
         porter.spawn(async move {
-            let mut guests = JoinSet::new();
+            let mut connections = JoinSet::new();
             for number in 0_u64.. {
-                let Ok((guest, _)) = listener.accept().await else {
+                let Ok((connection, _)) = listener.accept().await else {
                     return;
                 };
                 let files = ["to", "from"].map(|way| dir.join(format!("{way}-{port}.{number}")));
-                guests.spawn(pass(
-                    guest,
+                connections.spawn(pass(
+                    connection,
                     SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
                     delay,
                     files,
                 ));
-                while guests.try_join_next().is_some() {}
+                while connections.try_join_next().is_some() {}
             }
         });
         Self {
@@ -53,12 +53,17 @@ impl Tap {
 }
 
 /// Forwards a connection until both sides have closed it, or one is gone.
-async fn pass(mut guest: TcpStream, to: SocketAddr, delay: Duration, [there, back]: [PathBuf; 2]) {
+async fn pass(
+    mut connection: TcpStream,
+    to: SocketAddr,
+    delay: Duration,
+    [there, back]: [PathBuf; 2],
+) {
     let Ok(mut host) = TcpStream::connect(to).await else {
         return;
     };
-    let _ = (guest.set_nodelay(true), host.set_nodelay(true));
-    let ((from_guest, to_guest), (from_host, to_host)) = (guest.split(), host.split());
+    let _ = (connection.set_nodelay(true), host.set_nodelay(true));
+    let ((from_guest, to_guest), (from_host, to_host)) = (connection.split(), host.split());
     tokio::join!(
         copy(from_guest, to_host, delay, &there),
         copy(from_host, to_guest, delay, &back)

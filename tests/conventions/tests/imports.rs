@@ -62,7 +62,7 @@ fn importers(graph: &BTreeMap<String, BTreeSet<String>>, what: &str) -> Vec<Stri
 #[test]
 fn each_main_dependency_stays_in_its_crates() {
     let graph = graph();
-    for (what, rooms) in [
+    for (what, allowed) in [
         ("openraft", &["evermint-replica"][..]),
         ("sled", &["evermint-replica"]),
         ("ractor", &["evermint-actors"]),
@@ -81,7 +81,7 @@ fn each_main_dependency_stays_in_its_crates() {
     ] {
         let importers = importers(&graph, what);
         assert!(
-            !importers.is_empty() && importers.iter().all(|i| rooms.contains(&i.as_str())),
+            !importers.is_empty() && importers.iter().all(|i| allowed.contains(&i.as_str())),
             "{what} is imported by {importers:?}"
         );
     }
@@ -137,7 +137,7 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
 #[test]
 fn no_crate_bypasses_the_ports() {
     let graph = graph();
-    for (who, never) in [
+    for (importer, never) in [
         (
             "evermint-minter",
             &["replica", "actors", "gateway", "proto"][..],
@@ -151,14 +151,17 @@ fn no_crate_bypasses_the_ports() {
     ] {
         for other in never {
             let other = format!("evermint-{other}");
-            assert!(!graph[who].contains(&other), "{who} imports {other}");
+            assert!(
+                !graph[importer].contains(&other),
+                "{importer} imports {other}"
+            );
         }
     }
 }
 
 #[test]
 fn only_crates_with_io_have_failpoints() {
-    let rooms = [
+    let allowed = [
         "evermint",
         "evermint-actors",
         "evermint-chaos",
@@ -167,7 +170,7 @@ fn only_crates_with_io_have_failpoints() {
         "evermint-replica",
     ];
     for importer in importers(&graph(), "evermint-failpoint") {
-        assert!(rooms.contains(&importer.as_str()), "{importer}");
+        assert!(allowed.contains(&importer.as_str()), "{importer}");
     }
 }
 

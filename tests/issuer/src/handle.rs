@@ -181,13 +181,13 @@ impl Handle {
     }
 
     fn release_if(&self, how: Release, fits: impl Fn(&Held) -> bool) -> usize {
-        let gates: Vec<_> = self
+        let releases: Vec<_> = self
             .0
             .change(|state| state.held.extract_if(.., |(held, _)| fits(held)).collect());
-        let released = gates.len();
-        for (_, gate) in gates {
+        let released = releases.len();
+        for (_, release) in releases {
             // The receiver is gone only if the issuer is stopping.
-            let _ = gate.send(how);
+            let _ = release.send(how);
         }
         released
     }

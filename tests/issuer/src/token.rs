@@ -110,12 +110,12 @@ async fn serve(desk: &Arc<Desk>, seq: u64, request: TokenRequest, fault: Option<
 
 /// Waits for the release of request `seq`.
 async fn hold(desk: &Desk, seq: u64, request: &TokenRequest, mode: &Mode) -> Release {
-    let (gate, released) = oneshot::channel();
+    let (release, released) = oneshot::channel();
     let held = Held {
         seq,
         client: request.claimed_client(),
         mode: mode.name().to_owned(),
     };
-    desk.change(|state| state.held.push((held, gate)));
+    desk.change(|state| state.held.push((held, release)));
     released.await.unwrap_or_default()
 }

@@ -48,7 +48,7 @@ pub struct Config {
     /// How many of a thousand requests the issuer never handles.
     pub hung: u32,
     /// How many of a thousand responses are lost.
-    pub unheard: u32,
+    pub undelivered: u32,
     /// Maximum response time of the issuer, in milliseconds.
     pub slowest: u64,
     /// The faults with their times.
@@ -296,7 +296,7 @@ impl Config {
             failed: some(d, 200),
             throttled: some(d, 100),
             hung: some(d, 150),
-            unheard: some(d, 150),
+            undelivered: some(d, 150),
             slowest: d.pick(&[50, 500, ttl / 2, ttl * 2]),
             schedule: Vec::new(),
         };

@@ -48,7 +48,7 @@ impl World {
         may && (known || self.set.insert(slot))
     }
 
-    pub(crate) fn strike(&mut self, fault: Fault) {
+    pub(crate) fn inject(&mut self, fault: Fault) {
         if self.healed.is_some() {
             return;
         }
@@ -120,7 +120,7 @@ impl World {
             Fault::At { step, then } => self.traps.push((step, *then)),
             Fault::Leader { then } => {
                 if let Some(slot) = self.consensus.leader {
-                    self.strike(then.aimed_at(slot));
+                    self.inject(then.aimed_at(slot));
                 }
             }
             Fault::Rotate { credential } => {

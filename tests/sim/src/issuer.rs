@@ -94,7 +94,7 @@ pub(crate) struct Request {
     /// When it was closed, if it was.
     pub closed_at: Time,
     /// Whether the client received the response.
-    pub heard: bool,
+    pub received: bool,
 }
 
 /// The issuer's response to a request.
@@ -226,7 +226,7 @@ impl Issuer {
             request.open = false;
             request.closed_at = now;
         }
-        if !request.heard {
+        if !request.received {
             let ticket = request.ticket;
             if self.fate(ticket) == Some(&Fate::Issued) {
                 self.mark(ticket, Fate::Lost("the answer never reached a replica"));

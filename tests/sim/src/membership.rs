@@ -162,7 +162,7 @@ impl World {
         let state = self.replicas[slot].state.clone();
         let heartbeats = self.replicas[slot].observations.heartbeats.clone();
         let contact = |id: &ReplicaId| Contact {
-            heard: match *id == leader {
+            last_contact: match *id == leader {
                 true => Some(now),
                 false => heartbeats.get(id).map(|heartbeat| heartbeat.at),
             },
@@ -172,7 +172,7 @@ impl World {
         };
         let contacts = state.replicas.keys().map(|id| (*id, contact(id))).collect();
         let observations = &mut self.replicas[slot].observations;
-        let health = observations.observer.judge(&contacts, now);
+        let health = observations.observer.assess(&contacts, now);
         observations.health.clone_from(&health);
 
         let own = self.replicas[slot].version;

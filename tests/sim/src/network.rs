@@ -84,7 +84,7 @@ impl World {
                     self.advance(slot, upto);
                 }
             }
-            Message::Beat {
+            Message::Heartbeat {
                 from,
                 incarnation,
                 me,
@@ -123,8 +123,8 @@ impl World {
                 }
                 let push = replica.clock.synchronize(clock, boot);
                 if replica.leading.is_none() {
-                    let heard = walls.into_iter().map(|(from, wall)| (from, (wall, boot)));
-                    replica.walls = heard.collect();
+                    let received = walls.into_iter().map(|(from, wall)| (from, (wall, boot)));
+                    replica.walls = received.collect();
                 }
                 if replica.applied >= upto {
                     replica.freshness.caught_up(as_of, boot);
@@ -243,7 +243,7 @@ impl World {
                 self.step(slot, &credential, Event::Proposed(answer));
             }
             Proposer::Revoker(id) => {
-                self.revoke_step(slot, &id, revoker::Event::Proposed(answer));
+                self.revoke_step(slot, &id, revoker::RevokerEvent::Proposed(answer));
             }
             Proposer::Operator(script) => self.operated(script, request, answer),
             Proposer::Nobody => {}

@@ -57,8 +57,8 @@ impl World {
         let recovery_grace =
             u64::try_from(RECOVERY_GRACE.min(wait).as_millis()).unwrap_or(u64::MAX);
         // Clocks run at different speeds.
-        let heard = to + recovery_grace * 9 / 10;
-        if asked > from + self.noticed_after() && asked < heard {
+        let grace_end = to + recovery_grace * 9 / 10;
+        if asked > from + self.noticed_after() && asked < grace_end {
             let after = asked.saturating_sub(to);
             let what = format!("{ticket} was asked for {after} ms after a majority was back");
             self.broken("G5", what);

@@ -144,8 +144,8 @@ impl Replica {
     /// The other machines' wall clocks, extrapolated from their last received times.
     pub(crate) fn walls(&self, now: Time) -> impl Iterator<Item = (Slot, UnixMs)> {
         let boot = self.hardware.read(now).boot;
-        let heard = self.walls.iter();
-        heard.map(move |(from, (wall, at))| (*from, *wall + boot.since(*at)))
+        let received = self.walls.iter();
+        received.map(move |(from, (wall, at))| (*from, *wall + boot.since(*at)))
     }
 }
 
@@ -463,7 +463,7 @@ impl World {
             Some(Mutant::StalenessByMonotonicClock) => clocks.mono,
             _ => clocks.boot,
         };
-        let beat = Message::Beat {
+        let heartbeat = Message::Heartbeat {
             from: slot,
             incarnation: replica.incarnation,
             me: replica.me(),
@@ -473,7 +473,7 @@ impl World {
             is_leaving: replica.is_leaving,
         };
         if let Some(to) = to {
-            self.send(slot, to, beat);
+            self.send(slot, to, heartbeat);
         }
     }
 

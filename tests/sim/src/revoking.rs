@@ -9,7 +9,9 @@ use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::revocation::{End, Revocation, RevocationId, Stage, TRIES_MAX, Target};
 use evermint_core::state::State;
 use evermint_protocol::owner::Now;
-use evermint_protocol::revoker::{Action, Event, RevocationFacts, RevokeTask, Revoker};
+use evermint_protocol::revoker::{
+    RevocationFacts, RevokeTask, Revoker, RevokerAction, RevokerEvent,
+};
 
 use crate::config::Slot;
 use crate::issuer::RefreshToken;
@@ -57,11 +59,11 @@ pub(crate) struct RevokeRequest {
 impl World {
     pub(crate) fn revoking(&mut self, slot: Slot, id: &RevocationId, what: Revoking) {
         match what {
-            Revoking::Look => self.revoke_step(slot, id, Event::Changed),
+            Revoking::Look => self.revoke_step(slot, id, RevokerEvent::Changed),
             Revoking::Wake(timer) => {
                 let shell = self.replicas[slot].revokers.get(id);
                 if shell.is_some_and(|shell| shell.timer == timer) {
-                    self.revoke_step(slot, id, Event::Woken);
+                    self.revoke_step(slot, id, RevokerEvent::Woken);
                 }
             }
             Revoking::Connected(number) => self.revoke_connected(slot, id, number),
@@ -72,7 +74,7 @@ impl World {
 
     /// Passes an event to the state machine, and performs its actions; creates the machine if there is work
     /// for this replica.
-    pub(crate) fn revoke_step(&mut self, slot: Slot, id: &RevocationId, event: Event) {
+    pub(crate) fn revoke_step(&mut self, slot: Slot, id: &RevocationId, event: RevokerEvent) {
         let replica = &mut self.replicas[slot];
         let Some(me) = replica.me() else {
             return;
@@ -102,13 +104,13 @@ impl World {
         }
     }
 
-    fn revoke_act(&mut self, slot: Slot, id: &RevocationId, action: Action) {
+    fn revoke_act(&mut self, slot: Slot, id: &RevocationId, action: RevokerAction) {
         match action {
-            Action::Propose(command) => {
+            RevokerAction::Propose(command) => {
                 let request = RequestId(self.rng.id());
                 self.propose(slot, Proposer::Revoker(id.clone()), request, *command);
             }
-            Action::Revoke(task) => {
+            RevokerAction::Revoke(task) => {
                 let number = self.rng.roll();
                 if let Some(shell) = self.replicas[slot].revokers.get_mut(id) {
                     shell.running = Some(Running {
@@ -122,7 +124,7 @@ impl World {
                 self.later(slot, latency, Local::Revoking(id.clone(), connected));
                 self.check_revoke_deadline(slot, id, number);
             }
-            Action::WakeAt(mono) => {
+            RevokerAction::WakeAt(mono) => {
                 let now = self.now;
                 let replica = &mut self.replicas[slot];
                 let delay = replica.hardware.when(mono, now) - now;
@@ -177,7 +179,7 @@ impl World {
             Err(failure(FailureClass::Transient))
         } else {
             self.revoke_at_issuer(&revoke);
-            if wrong(self, self.config.unheard) {
+            if wrong(self, self.config.undelivered) {
                 self.coverage.note("revocations whose answer was lost");
                 return;
             }
@@ -268,7 +270,7 @@ impl World {
         if let Some(shell) = self.replicas[slot].revokers.get_mut(id) {
             shell.running = None;
         }
-        self.revoke_step(slot, id, Event::Revoked(result));
+        self.revoke_step(slot, id, RevokerEvent::Revoked(result));
     }
 
     /// Drops the state machines when the process in `slot` ends.

@@ -317,7 +317,7 @@ impl World {
             token,
             open: true,
             closed_at: 0,
-            heard: false,
+            received: false,
         };
         self.note(|| format!("replica {slot} sends {:?} under {}", token, task.ticket));
         self.check_send(&request);
@@ -372,7 +372,7 @@ impl World {
                 }
                 Verdict::Token(token, rotated) => {
                     self.note(|| format!("the issuer gives token {token}, {rotated:?}"));
-                    if !self.issuer.requests[request].open || wrong(self, self.config.unheard) {
+                    if !self.issuer.requests[request].open || wrong(self, self.config.undelivered) {
                         self.coverage
                             .note("answers that were lost after a rotation");
                         self.issuer.close(request, self.now);
@@ -458,7 +458,7 @@ impl World {
             self.coverage.note("answers read after the deadline");
         }
         if let Some(request) = request {
-            self.issuer.requests[request].heard = true;
+            self.issuer.requests[request].received = true;
             let ticket = self.issuer.requests[request].ticket;
             if result.is_ok() && self.issuer.fate(ticket) == Some(&Fate::Issued) {
                 self.issuer.mark(ticket, Fate::Delivered(slot));

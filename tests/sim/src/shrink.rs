@@ -34,7 +34,7 @@ pub fn shrink(config: Config, mutant: Option<Mutant>, broken: Broken) -> Failure
         |c| c.failed = 0,
         |c| c.throttled = 0,
         |c| c.hung = 0,
-        |c| c.unheard = 0,
+        |c| c.undelivered = 0,
         |c| c.slowest = 50,
         |c| c.drift_ppm.fill(0),
     ];

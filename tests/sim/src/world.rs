@@ -117,7 +117,7 @@ pub(crate) enum Message {
         leader: Slot,
         upto: usize,
     },
-    Beat {
+    Heartbeat {
         from: Slot,
         incarnation: u64,
         me: Option<Identity>,
@@ -342,7 +342,7 @@ impl World {
 
     fn global(&mut self, global: Global) {
         match global {
-            Global::Fault(fault) => self.strike(fault),
+            Global::Fault(fault) => self.inject(fault),
             Global::Restart(slot) => self.restart(slot),
             Global::Resume(slot) => self.resume(slot),
             Global::Heal(ways) => self.mend(&ways),

@@ -15,7 +15,7 @@ fn quiet(seed: u64, replicas: usize, set: usize) -> Config {
     config.walls_set = set;
     (config.lost, config.doubled, config.late) = (0, 0, 0);
     (config.failed, config.throttled) = (0, 0);
-    (config.hung, config.unheard, config.slowest) = (0, 0, 50);
+    (config.hung, config.undelivered, config.slowest) = (0, 0, 50);
     config.schedule = Vec::new();
     config
 }

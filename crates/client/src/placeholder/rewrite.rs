@@ -28,7 +28,7 @@ const fn unescaped(set: &AsciiSet, characters: &[u8]) -> AsciiSet {
 
 /// Body formats in which placeholders can be replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Body {
+pub enum BodyFormat {
     /// Placeholders inside JSON strings.
     Json,
     /// `application/x-www-form-urlencoded`; placeholders are whole values.
@@ -37,7 +37,7 @@ pub enum Body {
     Text,
 }
 
-impl Body {
+impl BodyFormat {
     /// The format for a `Content-Type`; `None` if it is not text.
     pub fn of(content_type: &str) -> Option<Self> {
         let essence = content_type.split(';').next()?.trim().to_ascii_lowercase();
@@ -133,21 +133,21 @@ impl Resolver<'_> {
     ///
     /// # Errors
     /// [`ResolveError`]: the request must not be sent on.
-    pub fn body(&self, kind: Body, body: &[u8]) -> Result<Option<Secret>, ResolveError> {
+    pub fn body(&self, kind: BodyFormat, body: &[u8]) -> Result<Option<Secret>, ResolveError> {
         if !self.rewrites_body() || !has_marker(body) {
             return Ok(None);
         }
         let out = match kind {
-            Body::Form => {
+            BodyFormat::Form => {
                 let mut out = Vec::with_capacity(body.len());
                 self.pairs(body, |_| RequestPart::Body, &mut out)?;
                 out
             }
-            Body::Text => self.within(body, RequestPart::Body, |resolved, out| {
+            BodyFormat::Text => self.within(body, RequestPart::Body, |resolved, out| {
                 out.extend_from_slice(resolved.bytes());
                 Ok(())
             })?,
-            Body::Json => self.within(body, RequestPart::Body, |resolved, out| {
+            BodyFormat::Json => self.within(body, RequestPart::Body, |resolved, out| {
                 let text = std::str::from_utf8(resolved.bytes()).map_err(|_| resolved.unfit())?;
                 json_escape(text, out);
                 Ok(())

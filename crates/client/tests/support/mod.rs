@@ -33,9 +33,9 @@ pub const START: u64 = 1_000_000_000_000;
 
 /// The clock of a test: the client's boot time, and the cluster clock minus [`START`].
 #[derive(Debug)]
-pub struct Hand(AtomicU64);
+pub struct ManualClock(AtomicU64);
 
-impl Hand {
+impl ManualClock {
     pub fn new() -> Arc<Self> {
         Arc::new(Self(AtomicU64::new(1_000)))
     }
@@ -49,7 +49,7 @@ impl Hand {
     }
 }
 
-impl Clock for Hand {
+impl Clock for ManualClock {
     fn read(&self) -> Clocks {
         Clocks {
             mono: MonoMs(0),
@@ -101,7 +101,7 @@ struct State {
 
 pub struct Replica {
     pub address: SocketAddr,
-    clock: Arc<Hand>,
+    clock: Arc<ManualClock>,
     state: watch::Sender<State>,
     asked: watch::Sender<Vec<Asked>>,
     reported: watch::Sender<Vec<v1::ReportTokenRequest>>,
@@ -112,12 +112,12 @@ pub struct Replica {
 
 impl Replica {
     /// Listens on a new port.
-    pub fn start(clock: &Arc<Hand>, bundle: v1::Bundle) -> Self {
+    pub fn start(clock: &Arc<ManualClock>, bundle: v1::Bundle) -> Self {
         Self::start_with_tls(clock, bundle, None)
     }
 
     pub fn start_with_tls(
-        clock: &Arc<Hand>,
+        clock: &Arc<ManualClock>,
         bundle: v1::Bundle,
         tls: Option<(Vec<u8>, Vec<u8>)>,
     ) -> Self {
@@ -236,7 +236,7 @@ impl Drop for Replica {
 
 #[derive(Clone)]
 struct Service {
-    clock: Arc<Hand>,
+    clock: Arc<ManualClock>,
     state: watch::Receiver<State>,
     asked: watch::Sender<Vec<Asked>>,
     reported: watch::Sender<Vec<v1::ReportTokenRequest>>,
@@ -428,7 +428,7 @@ impl Watching {
     /// The next message or the end of the stream, with or without a status.
     async fn next(&mut self) -> Result<v1::WatchBundleResponse, Option<Status>> {
         loop {
-            let beat = timeout(HEARTBEAT, self.state.changed()).await.is_err();
+            let heartbeat = timeout(HEARTBEAT, self.state.changed()).await.is_err();
             let state = self.state.borrow_and_update().clone();
             match &state.mood {
                 Mood::Hung | Mood::HoldsStreams => futures::future::pending().await,
@@ -444,7 +444,7 @@ impl Watching {
                 return Err(Some(spoken(Code::NotFound, "not-found")));
             };
             let held = bundle.revision == self.held;
-            if !held || beat || self.said == 0 {
+            if !held || heartbeat || self.said == 0 {
                 self.said += 1;
                 self.held.clone_from(&bundle.revision);
                 return Ok(self.service.message(&state, held));
@@ -507,7 +507,7 @@ pub fn timing() -> Timing {
     }
 }
 
-pub fn builder(clock: &Arc<Hand>, replicas: &[&Replica]) -> Builder {
+pub fn builder(clock: &Arc<ManualClock>, replicas: &[&Replica]) -> Builder {
     Client::builder()
         .endpoints(replicas.iter().map(|r| r.url()))
         .sandbox("agent-7")

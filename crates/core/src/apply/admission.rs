@@ -6,39 +6,39 @@ use std::time::Duration;
 use super::provider::check_count;
 use super::{Tx, changed};
 use crate::admission::{
-    Authority, AuthorityChange, AuthorityStep, BadJoinToken, JOIN_TOKEN_LIFETIME_MAX,
-    JOIN_TOKENS_MAX, JoinToken, JoinTokenId, JoinedReplica,
+    BadJoinToken, CaChange, CaStep, ClusterCa, JOIN_TOKEN_LIFETIME_MAX, JOIN_TOKENS_MAX, JoinToken,
+    JoinTokenId, JoinedReplica,
 };
 use crate::command::{
-    AddAuthority, AdmitReplica, AdvanceAuthority, CreateJoinToken, Done, Outcome, Refusal,
-    ReplaceAuthority,
+    AddClusterCa, AdmitReplica, AdvanceClusterCa, CreateJoinToken, Done, Outcome, Refusal,
+    ReplaceClusterCa,
 };
 use crate::record::Key;
 
 impl Tx<'_> {
-    pub(super) fn add_authority(&mut self, command: &AddAuthority) -> Outcome {
-        let AddAuthority { certificate, key } = command;
+    pub(super) fn add_authority(&mut self, command: &AddClusterCa) -> Outcome {
+        let AddClusterCa { certificate, key } = command;
         if self.state.authority.is_some() {
-            return Err(Refusal::AuthorityExists);
+            return Err(Refusal::ClusterCaExists);
         }
-        self.state.authority = Some(Arc::new(Authority {
+        self.state.authority = Some(Arc::new(ClusterCa {
             certificate: certificate.to_vec(),
             key: key.clone(),
             since: self.stamp.at,
             change: None,
         }));
-        self.touched.insert(Key::Authority);
+        self.touched.insert(Key::ClusterCa);
         self.audit_change("add-authority", "");
         Ok(Done::Ok)
     }
 
     /// Begins the change to another CA. Open join tokens name the old one, so they are deleted.
-    pub(super) fn replace_authority(&mut self, command: &ReplaceAuthority) -> Outcome {
-        let ReplaceAuthority { certificate, key } = command;
+    pub(super) fn replace_authority(&mut self, command: &ReplaceClusterCa) -> Outcome {
+        let ReplaceClusterCa { certificate, key } = command;
         let authority = self.settled_authority()?;
         self.put_authority(
             authority,
-            Some(AuthorityStep::Next {
+            Some(CaStep::Next {
                 certificate: certificate.to_vec(),
                 key: key.clone(),
             }),
@@ -52,27 +52,27 @@ impl Tx<'_> {
     }
 
     /// Does the next step of the change to another CA. `position` is that of the step before.
-    pub(super) fn advance_authority(&mut self, command: &AdvanceAuthority) -> Outcome {
+    pub(super) fn advance_authority(&mut self, command: &AdvanceClusterCa) -> Outcome {
         let position = command.position;
         let authority = self.state.authority.as_deref().cloned();
-        let mut authority = authority.ok_or(Refusal::NoAuthority)?;
+        let mut authority = authority.ok_or(Refusal::NoClusterCa)?;
         let change = authority.change.take();
         let Some(change) = change.filter(|change| change.position == position) else {
             return changed(false);
         };
         match change.step {
-            AuthorityStep::Next { certificate, key } => {
+            CaStep::Next { certificate, key } => {
                 let former = std::mem::replace(&mut authority.certificate, certificate);
                 authority.key = key;
                 authority.since = self.stamp.at;
-                let step = AuthorityStep::Former {
+                let step = CaStep::Former {
                     certificate: former,
                 };
                 self.put_authority(authority, Some(step));
                 self.note_destruction();
                 self.audit_change("replace-authority", "the new one signs");
             }
-            AuthorityStep::Former { .. } => {
+            CaStep::Former { .. } => {
                 self.put_authority(authority, None);
                 self.audit_change(
                     "replace-authority",
@@ -83,19 +83,19 @@ impl Tx<'_> {
         changed(true)
     }
 
-    fn put_authority(&mut self, mut authority: Authority, step: Option<AuthorityStep>) {
+    fn put_authority(&mut self, mut authority: ClusterCa, step: Option<CaStep>) {
         let position = self.stamp.position;
-        authority.change = step.map(|step| AuthorityChange { position, step });
+        authority.change = step.map(|step| CaChange { position, step });
         self.state.authority = Some(Arc::new(authority));
-        self.touched.insert(Key::Authority);
+        self.touched.insert(Key::ClusterCa);
     }
 
     /// The CA, if it is not being replaced.
-    fn settled_authority(&self) -> Result<Authority, Refusal> {
+    fn settled_authority(&self) -> Result<ClusterCa, Refusal> {
         let authority = self.state.authority.as_deref();
-        let authority = authority.ok_or(Refusal::NoAuthority)?;
+        let authority = authority.ok_or(Refusal::NoClusterCa)?;
         match authority.change {
-            Some(_) => Err(Refusal::AuthorityChanges),
+            Some(_) => Err(Refusal::ClusterCaChanges),
             None => Ok(authority.clone()),
         }
     }

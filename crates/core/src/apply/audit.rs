@@ -8,14 +8,14 @@ use super::Tx;
 use crate::audit::{
     AuditEvent, AuditRecord, Link, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail,
 };
-use crate::command::{Access, Done, Kind, Outcome, RecordAccess, RecordRefusals, Refusal};
+use crate::command::{Access, Done, Kind, Outcome, RecordAccess, RecordDeniedCalls, Refusal};
 use crate::record::Key;
 
 /// Maximum number of records that one command removes, to limit its duration.
 const DROPS_MAX: usize = 64;
 
 impl Tx<'_> {
-    pub(super) fn record_refusals(&mut self, command: &RecordRefusals) -> Outcome {
+    pub(super) fn record_denied_calls(&mut self, command: &RecordDeniedCalls) -> Outcome {
         let calls = &command.calls;
         if calls.len() > REFUSED_MAX {
             return Err(Refusal::TooMany {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::provider::check_count;
 use super::{Tx, changed};
-use crate::client::{Client, ClientAuthMethod, ClientSecret, limit};
+use crate::client::{ClientAuthMethod, ClientSecret, OAuthClient, limit};
 use crate::command::{
     CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
 };
@@ -39,7 +39,7 @@ impl Tx<'_> {
             }
         }
         self.audit_change("create-client", format_args!("{workspace}/{name}"));
-        self.put_client(Client {
+        self.put_client(OAuthClient {
             id,
             workspace: workspace.clone(),
             name: name.clone(),
@@ -111,7 +111,7 @@ impl Tx<'_> {
         Ok(Done::Ok)
     }
 
-    fn put_client(&mut self, client: Client) {
+    fn put_client(&mut self, client: OAuthClient) {
         self.touched.insert(Key::Client(client.id));
         self.state.clients.insert(client.id, Arc::new(client));
     }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use super::Tx;
-use crate::admission::AuthorityStep;
+use crate::admission::CaStep;
 use crate::command::{AddDataKey, Done, Outcome, Refusal, Reseal, RewrapDataKeys};
 use crate::keys::{self, DATA_KEYS_MAX, Place, RESEAL_MAX, Resealed, Rewrapped};
 use crate::record::Key;
@@ -111,28 +111,28 @@ impl Tx<'_> {
                 }
                 done
             }
-            Place::Authority => {
+            Place::ClusterCa => {
                 let Some(authority) = self.state.authority.as_ref() else {
                     return false;
                 };
                 let mut authority = authority.as_ref().clone();
                 let done = replace(Some(&mut authority.key));
                 if done {
-                    self.touched.insert(Key::Authority);
+                    self.touched.insert(Key::ClusterCa);
                     self.state.authority = Some(Arc::new(authority));
                 }
                 done
             }
-            Place::NextAuthority => {
+            Place::NextClusterCa => {
                 let Some(mut authority) = self.state.authority.as_deref().cloned() else {
                     return false;
                 };
                 let done = match authority.change.as_mut().map(|change| &mut change.step) {
-                    Some(AuthorityStep::Next { key, .. }) => replace(Some(key)),
-                    Some(AuthorityStep::Former { .. }) | None => false,
+                    Some(CaStep::Next { key, .. }) => replace(Some(key)),
+                    Some(CaStep::Former { .. }) | None => false,
                 };
                 if done {
-                    self.touched.insert(Key::Authority);
+                    self.touched.insert(Key::ClusterCa);
                     self.state.authority = Some(Arc::new(authority));
                 }
                 done

@@ -191,7 +191,7 @@ impl Tx<'_> {
             Command::AddSigningKey(c) => self.add_signing_key(c),
             Command::RevokeSandboxTokens(c) => self.revoke_sandbox_tokens(c),
             Command::MintEarly(c) => self.mint_early(c),
-            Command::AddAuthority(c) => self.add_authority(c),
+            Command::AddClusterCa(c) => self.add_authority(c),
             Command::CreateJoinToken(c) => self.create_join_token(c),
             Command::AdmitReplica(c) => self.admit_replica(c),
             Command::RevokeProvider(c) => self.revoke_provider(c),
@@ -202,7 +202,7 @@ impl Tx<'_> {
             Command::AddDataKey(c) => self.add_data_key(c),
             Command::RewrapDataKeys(c) => self.rewrap_data_keys(c),
             Command::Reseal(c) => self.reseal(c),
-            Command::RecordRefusals(c) => self.record_refusals(c),
+            Command::RecordDeniedCalls(c) => self.record_denied_calls(c),
             Command::RecordAccess(c) => self.record_access(c),
             Command::RaiseFeatureLevel(c) => self.raise_feature_level(c),
             Command::CreateClient(c) => self.create_client(c),
@@ -211,8 +211,8 @@ impl Tx<'_> {
             Command::RecordTokenRead(c) => self.record_token_read(c),
             Command::CorrectClock(c) => self.correct_clock(c),
             Command::ChooseVoters(c) => self.choose_voters(c),
-            Command::ReplaceAuthority(c) => self.replace_authority(c),
-            Command::AdvanceAuthority(c) => self.advance_authority(c),
+            Command::ReplaceClusterCa(c) => self.replace_authority(c),
+            Command::AdvanceClusterCa(c) => self.advance_authority(c),
             Command::RecordRenewal(c) => self.record_renewal(c),
             #[cfg(feature = "next-version")]
             Command::SetNext(c) => {

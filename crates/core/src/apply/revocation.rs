@@ -204,9 +204,9 @@ impl Tx<'_> {
             self.put_revocation(revocation);
             return Ok(Done::Settled);
         };
-        let pause = Duration::from_millis(work.pause_ms(failure.retry_after_ms));
+        let backoff = Duration::from_millis(work.backoff_ms(failure.retry_after_ms));
         work.cause.clone_from(&failure.cause);
-        work.due_at = now + pause;
+        work.due_at = now + backoff;
         if is_final(failure.class) || work.is_over(work.due_at) {
             return self.end_revocation(revocation, &work, End::NotTold(failure.cause.clone()));
         }

@@ -274,7 +274,7 @@ pub struct MintEarly {
 
 /// Sets the cluster CA. Refused if there is one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AddAuthority {
+pub struct AddClusterCa {
     pub certificate: Vec<u8>,
     pub key: Sealed,
 }
@@ -363,7 +363,7 @@ pub struct Reseal {
 
 /// Records groups of denied calls.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordRefusals {
+pub struct RecordDeniedCalls {
     pub calls: Vec<(Origin, RefusedCalls)>,
 }
 
@@ -426,7 +426,7 @@ pub struct ChooseVoters {
 
 /// Begins the change to another cluster CA. Refused during another change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ReplaceAuthority {
+pub struct ReplaceClusterCa {
     pub certificate: Vec<u8>,
     pub key: Sealed,
 }
@@ -434,7 +434,7 @@ pub struct ReplaceAuthority {
 /// Does the next step of the change, if the newest one was at this position. Proposed by the leader alone, once
 /// all replicas have applied that step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AdvanceAuthority {
+pub struct AdvanceClusterCa {
     pub position: Position,
 }
 

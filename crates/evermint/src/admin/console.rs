@@ -36,7 +36,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 use url::Url;
 
-use super::{Observed, Shared};
+use super::{Observed, ObservedSlot};
 use crate::gateways::is_loopback;
 use crate::page::{Cell, Page, Style, Tone};
 pub(crate) use openid::OpenId;
@@ -53,14 +53,14 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; i
 
 #[derive(Clone)]
 struct Console {
-    replica: Shared,
+    replica: ObservedSlot,
     sessions: Arc<Sessions>,
     logins: Arc<openid::Logins>,
     closed: CancellationToken,
 }
 
 /// The pages. Open ones are updated until `closed`.
-pub(super) fn router(replica: Shared, closed: CancellationToken) -> Router {
+pub(super) fn router(replica: ObservedSlot, closed: CancellationToken) -> Router {
     let file = |kind: &'static str, text: &'static str| {
         get(move || async move { ([(header::CONTENT_TYPE, kind)], text) })
     };

@@ -33,7 +33,7 @@ pub enum KeysCommand {
     /// Create a new key for signing sandbox tokens. Tokens of the old one stay valid until they expire.
     RotateSigningKey(SigningArgs),
     /// Replace the certificate authority of the replicas during operation.
-    ReplaceAuthority(AuthorityArgs),
+    ReplaceAuthority(ClusterCaArgs),
 }
 
 #[derive(Args, Debug)]
@@ -44,7 +44,7 @@ pub struct SigningArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct AuthorityArgs {
+pub struct ClusterCaArgs {
     /// Wait until the old authority is not trusted any more, at most for this time (default 5m).
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
     wait: Option<Time>,
@@ -82,7 +82,7 @@ async fn rotate_signing_key(args: SigningArgs, client: &ClientContext) -> Result
     client.out.show_as(&result, |page| page.line(text))
 }
 
-async fn replace_authority(args: AuthorityArgs, client: &ClientContext) -> Result<()> {
+async fn replace_authority(args: ClusterCaArgs, client: &ClientContext) -> Result<()> {
     client
         .gateways
         .write(v1::ReplaceAuthorityRequest {})

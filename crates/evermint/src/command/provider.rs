@@ -158,7 +158,7 @@ struct MintArgs {
     /// A scope to request (repeatable); those of the profile if none is given.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
-    /// The issuer's rule for a refresh token that was used before: strict, safe or grace=30s. The
+    /// The issuer's rule for a refresh token that was used before: single-use, reusable or grace=30s. The
     /// default comes from the profile.
     #[arg(long, value_parser = refresh::replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,

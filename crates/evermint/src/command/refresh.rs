@@ -112,8 +112,8 @@ pub struct ConfigureArgs {
     /// Expiry of the current value, if known: 2026-07-16T00:00:00Z, milliseconds, or +1h.
     #[arg(long, value_parser = moment, value_name = "TIME")]
     credential_expires_at: Option<u64>,
-    /// The issuer's rule for a refresh token that was used before: `strict` (a second use may revoke the
-    /// grant), `safe` (it keeps working), or `grace=30s` (it works that long). The default comes from
+    /// The issuer's rule for a refresh token that was used before: `single-use` (a second use may revoke the
+    /// grant), `reusable` (it keeps working), or `grace=30s` (it works that long). The default comes from
     /// the profile.
     #[arg(long, value_parser = replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,
@@ -211,13 +211,13 @@ pub struct ResponseArgs {
     reveal: bool,
 }
 
-/// Parses `strict`, `safe` or `grace=30s`.
+/// Parses `single-use`, `reusable` or `grace=30s`. The API calls the first two `strict` and `safe`.
 pub fn replay_policy(text: &str) -> Result<v1::ReplayPolicy> {
     let (kind, grace_ms) = match text.split_once(['=', ':']) {
-        None if text == "strict" => (Kind::Strict, 0),
-        None if text == "safe" => (Kind::Safe, 0),
+        None if matches!(text, "single-use" | "strict") => (Kind::Strict, 0),
+        None if matches!(text, "reusable" | "safe") => (Kind::Safe, 0),
         Some(("grace", time)) => (Kind::Grace, time.parse::<Time>()?.as_millis()),
-        None | Some(_) => return Err(anyhow!("expected strict, safe or grace=30s")),
+        None | Some(_) => return Err(anyhow!("expected single-use, reusable or grace=30s")),
     };
     Ok(v1::ReplayPolicy {
         kind: kind.into(),
@@ -571,6 +571,8 @@ mod tests {
         for (text, kind, grace_ms) in [
             ("strict", Kind::Strict, 0),
             ("safe", Kind::Safe, 0),
+            ("single-use", Kind::Strict, 0),
+            ("reusable", Kind::Safe, 0),
             ("grace=30s", Kind::Grace, 30_000),
             ("grace:1m", Kind::Grace, 60_000),
         ] {

@@ -21,7 +21,7 @@ use crate::value::unique;
 use crate::view::bundle::Bundle;
 use crate::view::environment::EnvironmentView;
 
-/// Pause between attempts to follow a bundle again.
+/// Delay between attempts to follow a bundle again.
 const RESUME: Duration = Duration::from_millis(500);
 /// How long following a bundle is tried again.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -334,7 +334,7 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
             (Err(error), _) => return Err(error),
         };
         spent = false;
-        let mut heard = false;
+        let mut received = false;
         let url = client.gateways.first().to_owned();
         let ended = loop {
             let answer = match stream.message().await {
@@ -343,7 +343,7 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
                 Err(status) => break Some(status),
             };
             followed = Some(Instant::now());
-            heard = true;
+            received = true;
             request.min_generation = request.min_generation.max(answer.generation);
             let Some(bundle) = answer.bundle else {
                 continue;
@@ -364,7 +364,7 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
             }
         };
         match ended {
-            Some(status) if status.code() == Code::Unauthenticated && heard => {
+            Some(status) if status.code() == Code::Unauthenticated && received => {
                 spent = true;
                 continue;
             }

@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::setup::SANDBOX;
 
 /// Time between two calls.
-const PAUSE: Duration = Duration::from_millis(250);
+const INTERVAL: Duration = Duration::from_millis(250);
 /// How long one call may take; it has failed then.
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// How long the first token may take to reach the agent.
@@ -91,7 +91,7 @@ async fn wait_for_token(bundles: &Client) -> Result<()> {
 }
 
 async fn call_repeatedly(agent: SocketAddr, counts: watch::Sender<Counts>) {
-    let mut calls = interval(PAUSE);
+    let mut calls = interval(INTERVAL);
     calls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         calls.tick().await;

@@ -105,9 +105,9 @@ fn replay_policy(policy: Option<v1::ReplayPolicy>) -> String {
     use v1::replay_policy::Kind;
     let policy = policy.unwrap_or_default();
     match policy.kind() {
-        Kind::Safe => "safe".to_owned(),
+        Kind::Safe => "reusable".to_owned(),
         Kind::Grace => format!("grace={}", span(policy.grace_ms).replace(' ', "")),
-        Kind::Strict | Kind::Unspecified => "strict".to_owned(),
+        Kind::Strict | Kind::Unspecified => "single-use".to_owned(),
     }
 }
 
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn refreshes_are_told_with_their_troubles() {
-        let dead = v1::RefreshStatus {
+        let failed = v1::RefreshStatus {
             verdict: v1::Verdict::NeedsReauthorization as i32,
             cause: "the issuer refused the grant: invalid_grant".into(),
             remedy: "authorize again and reconfigure the refresh".into(),
@@ -206,7 +206,7 @@ mod tests {
             ..status()
         };
         assert_eq!(
-            shown(&many(vec![status(), dead])),
+            shown(&many(vec![status(), failed])),
             "PROVIDER  CREDENTIAL  VERDICT                GEN  EXPIRES    NEXT MINT  OWNER\n\
              idp       TOKEN       fresh                  7    in 41 min  in 26 min  2\n\
              idp       OLD         needs-reauthorization  7    5 s ago    -          2\n\

@@ -94,7 +94,7 @@ pub(super) fn node(
         heartbeat,
         election_timeout_min: election,
         election_timeout_max: election * 2,
-        beat: heartbeat * 2,
+        status_interval: heartbeat * 2,
         lost_after: settings.raft_lost_after.get(),
         stable_after: settings.raft_stable_after.get(),
         propose: settings.raft_propose.get(),

@@ -36,7 +36,7 @@ const RESEAL_EVERY: Duration = Duration::from_secs(10);
 /// Longest runtime of a command that prints a key.
 const COMMAND_TIME: Duration = Duration::from_secs(30);
 
-/// Pause between two batches, because others write too.
+/// Delay between two batches, because others write too.
 const BATCH_EVERY: Duration = Duration::from_millis(20);
 
 /// Maximum size of the cipher text in a batch, in bytes.

@@ -145,16 +145,16 @@ pub(super) async fn keep_status(
 /// Converts the status for the gateway.
 pub(super) fn raft_status(status: Status) -> RaftStatus {
     let mut peers: BTreeMap<ReplicaId, MemberStatus> = BTreeMap::new();
-    for (id, heard) in status.heard {
+    for (id, report) in status.reports {
         let peer = peers.entry(id).or_default();
-        peer.session = Some(heard.session);
-        peer.last_heard = Some(heard.age);
-        peer.applied = Some(heard.applied);
-        peer.erased = Some(heard.erased);
-        peer.keks = heard.keks;
-        peer.clock_ahead_ms = Some(heard.ahead_ms);
-        peer.last_backup = heard.backups.newest;
-        peer.backup_problem = heard.backups.problem;
+        peer.session = Some(report.session);
+        peer.last_contact = Some(report.age);
+        peer.applied = Some(report.applied);
+        peer.erased = Some(report.erased);
+        peer.keks = report.keks;
+        peer.clock_ahead_ms = Some(report.ahead_ms);
+        peer.last_backup = report.backups.newest;
+        peer.backup_problem = report.backups.problem;
     }
     for (id, health) in status.health {
         peers.entry(id).or_default().health = Some(health);

@@ -15,12 +15,12 @@ use rcgen::{
 use crate::site::{Ran, Site, ran};
 
 /// An authority for operators.
-struct Authority {
+struct TestCa {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new() -> Self {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -44,7 +44,7 @@ impl Authority {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_is_known_by_a_certificate() {
-    let (ours, theirs) = (Authority::new(), Authority::new());
+    let (ours, theirs) = (TestCa::new(), TestCa::new());
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/tests/tls");
     let site = Site::start_by(|dir, settings| {
         let ca = dir.join("operators-ca.pem");
@@ -64,8 +64,8 @@ async fn an_operator_is_known_by_a_certificate() {
     let ca = format!("--tls-ca={}", tls.join("server.pem").display());
     let port = site.url.rsplit(':').next().unwrap();
     let gateway = format!("--gateway=https://localhost:{port}");
-    let list = |who: &[&str]| -> Ran {
-        let args = [&["provider", "list", &ca, &gateway][..], who].concat();
+    let list = |caller: &[&str]| -> Ran {
+        let args = [&["provider", "list", &ca, &gateway][..], caller].concat();
         ran(&mut site.command(&args), "")
     };
     let by = ["--client-cert=alice.pem", "--client-key=alice.key"];
@@ -80,7 +80,7 @@ async fn an_operator_is_known_by_a_certificate() {
     from_environment.env("EVERMINT_CLIENT_KEY", "alice.key");
     assert_eq!(ran(&mut from_environment, "").code, Some(0));
 
-    for (who, code, words) in [
+    for (caller, code, words) in [
         (&[][..], 1, "--client-cert"),
         (
             &["--client-cert=bob.pem", "--client-key=bob.key"],
@@ -104,9 +104,9 @@ async fn an_operator_is_known_by_a_certificate() {
         ),
         (&["--client-cert=alice.pem"], 2, "--client-key"),
     ] {
-        let refused = list(who);
-        assert_eq!(refused.code, Some(code), "{who:?}: {refused:#?}");
-        assert!(refused.err.contains(words), "{who:?}: {refused:#?}");
+        let refused = list(caller);
+        assert_eq!(refused.code, Some(code), "{caller:?}: {refused:#?}");
+        assert!(refused.err.contains(words), "{caller:?}: {refused:#?}");
     }
     let plain = [
         &["provider", "list", "--gateway=http://localhost:1"][..],
@@ -121,7 +121,7 @@ async fn an_operator_is_known_by_a_certificate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
-    let authority = Authority::new();
+    let authority = TestCa::new();
     let tls = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/tests/tls");
     let command = |workspaces: &[&str]| CommandLine {
         command: vec!["/bin/echo".to_owned(), r#"{"token":"t"}"#.to_owned()],
@@ -164,9 +164,9 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
     let port = site.url.rsplit(':').next().unwrap();
     let gateway = format!("--gateway=https://localhost:{port}");
     let ca = format!("--tls-ca={}", tls.join("server.pem").display());
-    let run = |who: &str, workspace: &str, args: &[&str]| -> Ran {
-        let cert = format!("--client-cert={who}.pem");
-        let key = format!("--client-key={who}.key");
+    let run = |caller: &str, workspace: &str, args: &[&str]| -> Ran {
+        let cert = format!("--client-cert={caller}.pem");
+        let key = format!("--client-key={caller}.key");
         let workspace = format!("--workspace={workspace}");
         let access = [&*gateway, &ca, &cert, &key, &workspace];
         ran(&mut site.command(&[args, &access].concat()), "")
@@ -179,7 +179,7 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
     }
-    let configure = |who: &str, workspace: &str, strategy: &str, material: &[String]| {
+    let configure = |caller: &str, workspace: &str, strategy: &str, material: &[String]| {
         let strategy = format!("--strategy={strategy}");
         let url = match strategy.ends_with("exec") {
             true => String::new(),
@@ -193,9 +193,9 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
             .filter(|arg| !arg.is_empty());
         let args = ["provider", "refresh-config", "p", "--credential-key=TOKEN"];
         let args: Vec<&str> = args.into_iter().chain(given).collect();
-        run(who, workspace, &args)
+        run(caller, workspace, &args)
     };
-    for (who, workspace, command, directory, is_allowed) in [
+    for (caller, workspace, command, directory, is_allowed) in [
         ("team", "team-a", "vault", "home", false),
         ("team", "team-a", "theirs", "team-a", true),
         ("home", "default", "theirs", "team-a", false),
@@ -208,10 +208,10 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
             format!("client_assertion_file={}", file.display()),
         ];
         for ran in [
-            configure(who, workspace, "exec", &[format!("command={command}")]),
-            configure(who, workspace, "oauth2-client-credentials", &assertion),
+            configure(caller, workspace, "exec", &[format!("command={command}")]),
+            configure(caller, workspace, "oauth2-client-credentials", &assertion),
         ] {
-            let what = format!("{who} {command} {directory}: {ran:#?}");
+            let what = format!("{caller} {command} {directory}: {ran:#?}");
             assert_eq!(ran.code == Some(0), is_allowed, "{what}");
             let refused = ["does not exist", "must be below"];
             let is_named = refused.iter().any(|words| ran.err.contains(words));

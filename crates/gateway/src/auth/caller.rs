@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, TEXT_MAX};
-use evermint_core::client::Client;
+use evermint_core::client::OAuthClient;
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
 use evermint_core::time::UnixMs;
@@ -27,7 +27,7 @@ pub enum Caller {
     /// A caller that may read only its own bundle.
     Sandbox(SandboxClaims),
     /// An OAuth client, which reads tokens and nothing else.
-    Client(Arc<Client>),
+    Client(Arc<OAuthClient>),
 }
 
 impl fmt::Display for Caller {

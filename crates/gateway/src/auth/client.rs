@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::client::{Client, ClientAuthMethod, IdentityRule};
+use evermint_core::client::{ClientAuthMethod, IdentityRule, OAuthClient};
 use evermint_core::id::{ClientId, Workspace};
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
@@ -104,7 +104,7 @@ impl Authenticator {
         &self,
         login: &ClientLogin,
         connection: &Credentials,
-    ) -> Result<Arc<Client>, Error> {
+    ) -> Result<Arc<OAuthClient>, Error> {
         match self.find_client(login, connection).await {
             Err(refused) if refused.code() == Code::Unauthenticated => {
                 self.replica.catch_up_if_possible().await?;
@@ -118,7 +118,7 @@ impl Authenticator {
         &self,
         login: &ClientLogin,
         connection: &Credentials,
-    ) -> Result<Arc<Client>, Error> {
+    ) -> Result<Arc<OAuthClient>, Error> {
         let state = self.replica.latest();
         let now = self.replica.now();
         let client = match login {
@@ -170,7 +170,7 @@ impl Authenticator {
         Ok(client)
     }
 
-    fn has_certificate(&self, client: &Client, connection: &Credentials) -> bool {
+    fn has_certificate(&self, client: &OAuthClient, connection: &Credentials) -> bool {
         let ClientAuthMethod::Certificate(name) = &client.config.login else {
             return false;
         };
@@ -181,7 +181,7 @@ impl Authenticator {
     }
 
     /// Whether the client signed `token` for this cluster.
-    fn has_signed(&self, state: &State, client: &Client, token: &Secret) -> bool {
+    fn has_signed(&self, state: &State, client: &OAuthClient, token: &Secret) -> bool {
         let ClientAuthMethod::PublicKeys { keys, audience } = &client.config.login else {
             return false;
         };
@@ -212,8 +212,8 @@ impl Authenticator {
         id: Option<&str>,
         workspace: Option<&Workspace>,
         token: &Secret,
-    ) -> Result<Arc<Client>, Error> {
-        let is_meant = |client: &&Arc<Client>| {
+    ) -> Result<Arc<OAuthClient>, Error> {
+        let is_meant = |client: &&Arc<OAuthClient>| {
             workspace.is_none_or(|workspace| client.workspace == *workspace)
                 && id.is_none_or(|id| client.id.to_string() == id)
         };
@@ -234,11 +234,11 @@ impl Authenticator {
     }
 }
 
-fn find(state: &State, id: &str) -> Option<Arc<Client>> {
+fn find(state: &State, id: &str) -> Option<Arc<OAuthClient>> {
     state.clients.get(&id.parse::<ClientId>().ok()?).cloned()
 }
 
-fn identity(client: &Client) -> Option<&IdentityRule> {
+fn identity(client: &OAuthClient) -> Option<&IdentityRule> {
     match &client.config.login {
         ClientAuthMethod::Identity(identity) => Some(identity),
         ClientAuthMethod::Secrets(_)

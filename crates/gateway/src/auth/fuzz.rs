@@ -76,13 +76,13 @@ fn corpus(name: &str) -> PathBuf {
 }
 
 /// A provider with this key set and this configuration document.
-struct Provider {
+struct FakeProvider {
     about: Vec<u8>,
     keys: Vec<u8>,
 }
 
 #[async_trait]
-impl Web for Provider {
+impl Web for FakeProvider {
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
         match url.ends_with("/openid-configuration") {
             true => Ok(self.about.clone()),
@@ -103,7 +103,7 @@ fn runtime() -> tokio::runtime::Runtime {
 #[test]
 fn fuzz_an_operators_token_says_what_was_signed_or_nothing() {
     let keys = std::fs::read(corpus("jwks/one-of-each.json")).unwrap();
-    let web = Arc::new(Provider {
+    let web = Arc::new(FakeProvider {
         about: about(),
         keys,
     });
@@ -140,11 +140,11 @@ fn fuzz_an_operators_token_says_what_was_signed_or_nothing() {
 #[test]
 fn fuzz_a_key_set_gives_public_keys_or_none() {
     let runtime = runtime();
-    let find = |web: Provider, kid: &str| {
+    let find = |web: FakeProvider, kid: &str| {
         let keys = Keys::new(Arc::new(web), ISSUER.to_owned(), Duration::from_secs(60));
         runtime.block_on(keys.find(kid)).ok()
     };
-    let given = |keys: &[u8]| Provider {
+    let given = |keys: &[u8]| FakeProvider {
         about: about(),
         keys: keys.to_vec(),
     };
@@ -160,7 +160,7 @@ fn fuzz_a_key_set_gives_public_keys_or_none() {
             }
         }
         // The provider is either found with its own issuer name, or its keys are not requested.
-        let web = Provider {
+        let web = FakeProvider {
             about: bytes.to_vec(),
             keys: all.clone(),
         };

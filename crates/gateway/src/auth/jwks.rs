@@ -161,14 +161,14 @@ impl Keys {
                 .refresh(&mut *self.last_fetch.lock().await)
                 .await
                 .answered;
-            let pause = if answered {
+            let delay = if answered {
                 self.ttl
             } else {
                 RETRY_AFTER.min(self.ttl)
             };
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }

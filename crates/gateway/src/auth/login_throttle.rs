@@ -24,7 +24,7 @@ const LINE_MAX: usize = 64;
 /// Maximum wait of a refusal.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time between two waiting refusals.
-const PAUSE: Duration = Duration::from_millis(10);
+const DELAY: Duration = Duration::from_millis(10);
 
 /// The failures that one replica has seen.
 pub(crate) struct LoginThrottle {
@@ -71,7 +71,7 @@ impl LoginThrottle {
             let _place = DelaySlot::take(&self.waiting)?;
             let turn = timeout(WAIT_MAX, self.line.lock()).await;
             let _turn = turn.map_err(|_| TooMany)?;
-            sleep(PAUSE).await;
+            sleep(DELAY).await;
         }
         Ok(())
     }
@@ -212,7 +212,7 @@ mod tests {
         assert_eq!(logins.failed(good).await, Ok(()), "another address");
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert_eq!(line.remove(0).await, Ok(()));
-        assert_eq!(began.elapsed(), PAUSE);
+        assert_eq!(began.elapsed(), DELAY);
         // Callers that disconnect release their slots.
         line.clear();
         assert_eq!(logins.failed(bad).await, Ok(()));

@@ -4,18 +4,18 @@ use crate::auth::policy::AllowedCallers::{Anyone, Operator, Sandbox, SandboxOr};
 use crate::auth::policy::RoleScope::{
     Anywhere, Everywhere, Workspace, WorkspaceOrAll, WorkspaceOrPlatform,
 };
-use crate::auth::policy::{AllowedCallers, Method, RoleScope};
+use crate::auth::policy::{AllowedCallers, MethodPolicy, RoleScope};
 use crate::auth::roles::Role::{Admin, Editor, Known, Maintainer, Reader};
 
 const fn row(
     path: &'static str,
-    who: AllowedCallers,
+    callers: AllowedCallers,
     scope: &'static str,
     place: RoleScope,
-) -> Method {
-    Method {
+) -> MethodPolicy {
+    MethodPolicy {
         path,
-        who,
+        callers,
         scope,
         place,
     }
@@ -23,7 +23,7 @@ const fn row(
 
 /// Every method, in the order of the services.
 #[rustfmt::skip]
-pub const METHODS: &[Method] = &[
+pub const METHODS: &[MethodPolicy] = &[
     // For probes, load balancers and tools.
     row("/grpc.health.v1.Health/Check", Anyone, "", Anywhere),
     row("/grpc.health.v1.Health/List", Anyone, "", Anywhere),
@@ -158,7 +158,7 @@ mod tests {
                 // These methods need the role everywhere, whatever the request selects.
                 Everywhere => !all,
                 // Everyone may read the objects of the platform.
-                Workspace if method.who == Operator(Reader) => workspace && !all,
+                Workspace if method.callers == Operator(Reader) => workspace && !all,
                 Workspace => workspace && !all && !platform,
                 WorkspaceOrAll => workspace && all,
                 WorkspaceOrPlatform => workspace && platform,
@@ -171,15 +171,15 @@ mod tests {
     /// `docs/access.md` holds this between its marks.
     fn table() -> String {
         let mut table =
-            String::from("| method | who | where | scope |\n| --- | --- | --- | --- |\n");
+            String::from("| method | callers | where | scope |\n| --- | --- | --- | --- |\n");
         for method in METHODS {
-            let who = match method.who {
+            let callers = match method.callers {
                 Anyone => "anyone".to_owned(),
                 Sandbox => "sandbox".to_owned(),
                 Operator(role) => role.to_string(),
                 SandboxOr(role) => format!("sandbox, {role}"),
             };
-            let place = match (method.who, method.place) {
+            let place = match (method.callers, method.place) {
                 (Anyone, _) => "",
                 (Sandbox, _) => "itself",
                 (_, Anywhere) => "any workspace",
@@ -194,7 +194,7 @@ mod tests {
                 scope => format!("`{scope}`"),
             };
             let path = method.path.trim_start_matches('/');
-            writeln!(table, "| `{path}` | {who} | {place} | {scope} |").unwrap();
+            writeln!(table, "| `{path}` | {callers} | {place} | {scope} |").unwrap();
         }
         table
     }

@@ -46,18 +46,18 @@ pub enum RoleScope {
 
 /// One gRPC method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Method {
+pub struct MethodPolicy {
     /// `/package.Service/Method`.
     pub path: &'static str,
     /// The callers that may use it.
-    pub who: AllowedCallers,
+    pub callers: AllowedCallers,
     /// The scope that an OIDC token needs, if tokens have scopes; empty if none is needed.
     pub scope: &'static str,
     /// Where the role has to be held.
     pub place: RoleScope,
 }
 
-impl Method {
+impl MethodPolicy {
     /// Whether client and server take turns on one stream, so that the request has no end before
     /// the answer.
     pub(crate) fn is_interactive(&self) -> bool {
@@ -66,12 +66,12 @@ impl Method {
 
     /// Whether operators change something or read secrets by it.
     pub(crate) fn is_sensitive(&self) -> bool {
-        matches!(self.who, AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) if role > Role::Reader)
+        matches!(self.callers, AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) if role > Role::Reader)
     }
 }
 
 /// The row of a path.
-pub(crate) fn method(path: &str) -> Option<&'static Method> {
+pub(crate) fn method(path: &str) -> Option<&'static MethodPolicy> {
     METHODS.iter().find(|method| method.path == path)
 }
 
@@ -80,8 +80,8 @@ pub(crate) fn method(path: &str) -> Option<&'static Method> {
 ///
 /// # Errors
 /// `PERMISSION_DENIED`.
-pub(crate) fn check(method: &Method, caller: &Caller) -> Result<(), Error> {
-    match (caller, method.who) {
+pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error> {
+    match (caller, method.callers) {
         (_, AllowedCallers::Anyone)
         | (Caller::Sandbox(_), AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_))
         | (Caller::Anyone, AllowedCallers::Operator(_) | AllowedCallers::SandboxOr(_)) => Ok(()),
@@ -116,7 +116,7 @@ impl Caller {
         };
         let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         check(method, self).is_ok()
-            && match (self, method.who) {
+            && match (self, method.callers) {
                 (
                     Self::Operator(operator),
                     AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role),

@@ -35,7 +35,7 @@ pub(crate) struct BundleCache {
     view: Arc<dyn StateView>,
     keyring: Arc<Keyring>,
     catalog: Arc<Catalog>,
-    entries: RwLock<BTreeMap<SandboxId, Arc<Entry>>>,
+    entries: RwLock<BTreeMap<SandboxId, Arc<CacheEntry>>>,
     /// Locked after the others.
     index: Mutex<BundleIndex>,
     /// Notified when a bundle is added, so that the timer includes its expiry.
@@ -43,7 +43,7 @@ pub(crate) struct BundleCache {
 }
 
 /// The bundle of one sandbox. Lock `made` before `entries`.
-struct Entry {
+struct CacheEntry {
     id: SandboxId,
     made: Mutex<Made>,
     /// The newest bundle; `None` once the sandbox is deleted.
@@ -77,7 +77,7 @@ impl Made {
 /// A subscription to one bundle.
 pub(crate) struct Watch {
     bundles: Arc<BundleCache>,
-    entry: Arc<Entry>,
+    entry: Arc<CacheEntry>,
     newest: watch::Receiver<Option<Arc<EncodedBundle>>>,
 }
 
@@ -207,7 +207,7 @@ impl BundleCache {
     }
 
     /// Updates these bundles. Those without watchers are removed.
-    async fn settle(&self, due: Vec<Arc<Entry>>) {
+    async fn settle(&self, due: Vec<Arc<CacheEntry>>) {
         for (n, entry) in due.into_iter().enumerate() {
             if n % TURN == TURN - 1 {
                 tokio::task::yield_now().await;
@@ -219,7 +219,7 @@ impl BundleCache {
     }
 
     /// Whether the bundle has watchers. If not, it is removed.
-    fn is_watched(&self, entry: &Arc<Entry>) -> bool {
+    fn is_watched(&self, entry: &Arc<CacheEntry>) -> bool {
         if entry.newest.receiver_count() > 0 {
             return true;
         }
@@ -232,7 +232,7 @@ impl BundleCache {
     }
 
     /// Builds the bundle again if the state or the clock requires it. `None` if the sandbox is deleted.
-    fn refresh(&self, entry: &Arc<Entry>) -> Option<Arc<EncodedBundle>> {
+    fn refresh(&self, entry: &Arc<CacheEntry>) -> Option<Arc<EncodedBundle>> {
         let state = self.view.state();
         let now = self.view.now();
         let mut made = entry.lock();
@@ -274,7 +274,7 @@ impl BundleCache {
     }
 
     /// Builds a bundle and adds it to the cache, unless another thread has added one.
-    fn keep(&self, id: SandboxId) -> Option<(Arc<EncodedBundle>, Arc<Entry>)> {
+    fn keep(&self, id: SandboxId) -> Option<(Arc<EncodedBundle>, Arc<CacheEntry>)> {
         let state = self.view.state();
         self.load_keys(&state);
         let now = self.view.now();
@@ -287,7 +287,7 @@ impl BundleCache {
             inputs,
             ready: Some(Arc::clone(&ready)),
         };
-        let entry = Arc::new(Entry {
+        let entry = Arc::new(CacheEntry {
             id,
             made: Mutex::new(made),
             newest: watch::Sender::new(Some(ready)),
@@ -301,17 +301,17 @@ impl BundleCache {
         Some((ready, kept))
     }
 
-    fn entry(&self, id: SandboxId) -> Option<Arc<Entry>> {
+    fn entry(&self, id: SandboxId) -> Option<Arc<CacheEntry>> {
         let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
         entries.get(&id).cloned()
     }
 
-    fn kept_entries(&self) -> Vec<Arc<Entry>> {
+    fn kept_entries(&self) -> Vec<Arc<CacheEntry>> {
         let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
         entries.values().cloned().collect()
     }
 
-    fn entries_of(&self, ids: impl IntoIterator<Item = SandboxId>) -> Vec<Arc<Entry>> {
+    fn entries_of(&self, ids: impl IntoIterator<Item = SandboxId>) -> Vec<Arc<CacheEntry>> {
         let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
         let known = ids.into_iter().filter_map(|id| entries.get(&id));
         known.cloned().collect()
@@ -322,7 +322,7 @@ impl BundleCache {
     }
 
     /// Updates the index, unless the entry was removed from the cache.
-    fn update_index(&self, entry: &Arc<Entry>, made: &Made) {
+    fn update_index(&self, entry: &Arc<CacheEntry>, made: &Made) {
         let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
         let kept = entries.get(&entry.id);
         if kept.is_some_and(|kept| Arc::ptr_eq(kept, entry)) {
@@ -330,7 +330,7 @@ impl BundleCache {
         }
     }
 
-    fn forget(&self, entries: &mut BTreeMap<SandboxId, Arc<Entry>>, entry: &Arc<Entry>) {
+    fn forget(&self, entries: &mut BTreeMap<SandboxId, Arc<CacheEntry>>, entry: &Arc<CacheEntry>) {
         let kept = entries.get(&entry.id);
         if kept.is_some_and(|kept| Arc::ptr_eq(kept, entry)) {
             entries.remove(&entry.id);
@@ -346,7 +346,7 @@ impl BundleCache {
     }
 }
 
-impl Entry {
+impl CacheEntry {
     fn lock(&self) -> MutexGuard<'_, Made> {
         self.made.lock().unwrap_or_else(PoisonError::into_inner)
     }

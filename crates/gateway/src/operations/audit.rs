@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use evermint_core::audit::{AuditEvent, AuditRecord, Origin, RefusedCalls};
-use evermint_core::command::{Command, Kind, RecordRefusals};
+use evermint_core::command::{Command, Kind, RecordDeniedCalls};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, ProviderId, Workspace};
 use evermint_core::port::ProposeError;
 use evermint_core::provider::Provider;
@@ -142,7 +142,7 @@ impl Operations {
         &self,
         calls: Vec<(Origin, RefusedCalls)>,
     ) -> Result<(), ProposeError> {
-        let command = Command::RecordRefusals(RecordRefusals { calls });
+        let command = Command::RecordDeniedCalls(RecordDeniedCalls { calls });
         self.ports.proposer.propose(command).await.map(drop)
     }
 }

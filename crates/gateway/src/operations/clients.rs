@@ -4,7 +4,9 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::client::{Client, ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret};
+use evermint_core::client::{
+    ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, OAuthClient,
+};
 use evermint_core::command::{Command, CreateClient, DeleteClient, RotateClientSecret};
 use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
 use evermint_core::network::IpNetwork;
@@ -39,7 +41,7 @@ pub(crate) struct NewClient {
 
 /// A client with its new secret, which is shown only once.
 pub(crate) struct ClientWithSecret {
-    pub(crate) client: Option<Arc<Client>>,
+    pub(crate) client: Option<Arc<OAuthClient>>,
     /// `None` if the client has another login.
     pub(crate) secret: Option<Secret>,
 }
@@ -93,7 +95,7 @@ impl Operations {
         keep_old: Duration,
     ) -> Result<Written<ClientWithSecret>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
-        let id = self.find::<Client>(workspace, name).await?.id;
+        let id = self.find::<OAuthClient>(workspace, name).await?.id;
         let (secret, stored) = generate()?;
         let command = Command::RotateClientSecret(RotateClientSecret {
             id,

@@ -51,7 +51,7 @@ const DRY_RUNS_MAX: usize = 4;
 
 /// Longest wait for the end of a mint.
 const MINT: Duration = Duration::from_secs(30);
-/// Pause between two attempts to write during a mint.
+/// Delay between two attempts to write during a mint.
 const RETRY_EVERY: Duration = Duration::from_millis(200);
 
 /// The operations of one replica.

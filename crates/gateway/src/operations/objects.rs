@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::client::Client;
+use evermint_core::client::OAuthClient;
 use evermint_core::command::Kind;
 use evermint_core::id::{Name, Workspace};
 use evermint_core::provider::{Provider, Sandbox};
@@ -24,9 +24,9 @@ pub(crate) trait Object: Sized + 'static {
 }
 
 macro_rules! objects {
-    ($($object:ident: $named:ident, $all:ident;)*) => {$(
+    ($($object:ident: $kind:ident, $named:ident, $all:ident;)*) => {$(
         impl Object for $object {
-            const KIND: Kind = Kind::$object;
+            const KIND: Kind = Kind::$kind;
 
             fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>> {
                 state.$named(workspace, name)
@@ -48,9 +48,9 @@ macro_rules! objects {
 }
 
 objects! {
-    Client: client_named, clients;
-    Provider: provider_named, providers;
-    Sandbox: sandbox_named, sandboxes;
+    OAuthClient: Client, client_named, clients;
+    Provider: Provider, provider_named, providers;
+    Sandbox: Sandbox, sandbox_named, sandboxes;
 }
 
 impl Operations {

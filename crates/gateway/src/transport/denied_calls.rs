@@ -8,7 +8,7 @@ use std::time::Duration;
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
 use evermint_core::time::UnixMs;
 use evermint_metrics::IntCounterVec;
-use evermint_protocol::refusals::DeniedCallGroups;
+use evermint_protocol::denied_calls::DeniedCallGroups;
 use tokio::time::Instant;
 use tonic::Code;
 

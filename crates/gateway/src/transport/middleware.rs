@@ -18,7 +18,7 @@ use tracing::Instrument as _;
 use crate::api::grpc::status;
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::{self, Call, Caller};
-use crate::auth::policy::{self, AllowedCallers, Method};
+use crate::auth::policy::{self, AllowedCallers, MethodPolicy};
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
@@ -90,11 +90,11 @@ impl Middleware {
 
     async fn identify(
         &self,
-        method: Option<&'static Method>,
+        method: Option<&'static MethodPolicy>,
         credentials: Credentials,
-    ) -> Result<(&'static Method, Caller), Error> {
+    ) -> Result<(&'static MethodPolicy, Caller), Error> {
         let method = method.ok_or_else(error::unimplemented)?;
-        let caller = match method.who {
+        let caller = match method.callers {
             AllowedCallers::Anyone => Caller::Anyone,
             _ => self.authenticator.identify(&credentials).await?,
         };
@@ -103,9 +103,14 @@ impl Middleware {
 
     /// Checks policy and limits, and reads the whole request, so that a slow client occupies nothing
     /// else.
-    async fn admit(&self, method: &Method, call: Call, request: Request) -> Result<Request, Error> {
+    async fn admit(
+        &self,
+        method: &MethodPolicy,
+        call: Call,
+        request: Request,
+    ) -> Result<Request, Error> {
         policy::check(method, &call.caller)?;
-        if method.who != AllowedCallers::Anyone {
+        if method.callers != AllowedCallers::Anyone {
             self.rates
                 .count(&call.caller)
                 .map_err(error::rate_limited)?;
@@ -121,7 +126,7 @@ impl Middleware {
         let (mut head, body) = request.into_parts();
         head.extensions.insert(call);
         let time = self.bounds.request_time;
-        let body = if method.who == AllowedCallers::Anyone {
+        let body = if method.callers == AllowedCallers::Anyone {
             Body::from(
                 self.anonymous
                     .read(body, anonymous::REQUEST_MAX, time)

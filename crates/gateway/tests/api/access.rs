@@ -7,7 +7,7 @@ use std::sync::Arc;
 use evermint_core::secret::Secret;
 use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
 use evermint_gateway::{
-    AdminToken, AllowedCallers, Config, METHODS, Method, Oidc, REASON, RoleScope, Web,
+    AdminToken, AllowedCallers, Config, METHODS, MethodPolicy, Oidc, REASON, RoleScope, Web,
 };
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
@@ -78,7 +78,7 @@ fn requests() -> BTreeMap<String, DescriptorProto> {
 }
 
 /// A valid request about something; `None` if the method has no such request.
-fn message(method: &Method, about: About) -> Option<Vec<u8>> {
+fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
     let requests = requests();
     let fields = requests.get(method.path).map(|m| &m.field);
     let number = |name: &str| {
@@ -124,8 +124,8 @@ fn message(method: &Method, about: About) -> Option<Vec<u8>> {
 }
 
 /// Whether an operator may make this call.
-fn may(operator: &Operator, method: &Method, about: About) -> bool {
-    let needed = match method.who {
+fn may(operator: &Operator, method: &MethodPolicy, about: About) -> bool {
+    let needed = match method.callers {
         AllowedCallers::Anyone => return true,
         AllowedCallers::Sandbox => return false,
         AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) => role,
@@ -173,7 +173,7 @@ const WRONG_CALLER: [&str; 2] = [
 /// Whether the middleware accepted a call, and the code of its result.
 async fn let_in(
     harness: &Harness,
-    method: &Method,
+    method: &MethodPolicy,
     token: Option<&str>,
     message: Vec<u8>,
 ) -> (bool, Code) {
@@ -202,7 +202,7 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
     for method in METHODS {
         let path = method.path;
         let plain = || message(method, About::Own).unwrap();
-        let anyone = method.who == AllowedCallers::Anyone;
+        let anyone = method.callers == AllowedCallers::Anyone;
         for token in [None, Some("hunter2"), Some("a.b.c")] {
             let (inside, code) = let_in(&harness, method, token, plain()).await;
             assert_eq!(inside, anyone, "{path} by {token:?}: {code:?}");
@@ -212,7 +212,7 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
         let (inside, code) = let_in(&harness, method, Some(&sandbox), Vec::new()).await;
         let its = anyone
             || matches!(
-                method.who,
+                method.callers,
                 AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_)
             );
         assert_eq!(inside, its, "{path} by a sandbox: {code:?}");
@@ -235,7 +235,7 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
         let (inside, code) = let_in(&harness, method, Some("the-operator"), plain()).await;
         assert_eq!(
             inside,
-            method.who != AllowedCallers::Sandbox,
+            method.callers != AllowedCallers::Sandbox,
             "{path}: {code:?}"
         );
     }

@@ -27,12 +27,12 @@ const READ: &str = "/evermint.v1.Providers/ListProviders";
 const WRITE: &str = "/evermint.v1.Sandboxes/CreateSandbox";
 
 /// A certificate authority.
-struct Authority {
+struct TestCa {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl TestCa {
     fn new(name: &str) -> Self {
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -67,7 +67,7 @@ fn uri(uri: &str) -> SanType {
 }
 
 /// Starts a server that accepts the certificates of `authority`.
-async fn guarded(authority: &Authority, admin: Option<&str>) -> Harness {
+async fn guarded(authority: &TestCa, admin: Option<&str>) -> Harness {
     let ca = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(ca.path(), &authority.pem).unwrap();
     let roles = [
@@ -115,7 +115,7 @@ async fn call(channel: &Channel, path: &str, token: Option<&str>) -> Code {
 
 #[tokio::test]
 async fn a_certificate_lets_its_bearer_do_what_its_names_mean() {
-    let authority = Authority::new("operators");
+    let authority = TestCa::new("operators");
     let harness = guarded(&authority, None).await;
     let plain = |_: &mut CertificateParams| {};
     let ci = |p: &mut CertificateParams| {
@@ -127,7 +127,7 @@ async fn a_certificate_lets_its_bearer_do_what_its_names_mean() {
     let elsewhere = |p: &mut CertificateParams| {
         p.subject_alt_names = vec![SanType::DnsName("dev.example.org".try_into().unwrap())];
     };
-    for (who, identity, reads, writes) in [
+    for (caller, identity, reads, writes) in [
         (
             "admin",
             authority.sign("alice", plain),
@@ -173,14 +173,14 @@ async fn a_certificate_lets_its_bearer_do_what_its_names_mean() {
         ),
     ] {
         let channel = connect(&harness, Some(&identity)).connect().await.unwrap();
-        assert_eq!(call(&channel, READ, None).await, reads, "{who}");
-        assert_eq!(call(&channel, WRITE, None).await, writes, "{who}");
+        assert_eq!(call(&channel, READ, None).await, reads, "{caller}");
+        assert_eq!(call(&channel, WRITE, None).await, writes, "{caller}");
     }
 }
 
 #[tokio::test]
 async fn without_a_good_certificate_nobody_is_let_in() {
-    let authority = Authority::new("operators");
+    let authority = TestCa::new("operators");
     let harness = guarded(&authority, None).await;
     let bare = connect(&harness, None).connect().await.unwrap();
     assert_eq!(call(&bare, READ, None).await, Code::Unauthenticated);
@@ -189,8 +189,8 @@ async fn without_a_good_certificate_nobody_is_let_in() {
         Code::Unauthenticated
     );
 
-    let replicas = Authority::new("replicas");
-    let impostor = Authority::new("operators");
+    let replicas = TestCa::new("replicas");
+    let impostor = TestCa::new("operators");
     let past = |p: &mut CertificateParams| {
         p.not_before = rcgen::date_time_ymd(2020, 1, 1);
         p.not_after = rcgen::date_time_ymd(2021, 1, 1);
@@ -221,7 +221,7 @@ async fn without_a_good_certificate_nobody_is_let_in() {
 
 #[tokio::test]
 async fn a_certificate_that_ends_opens_nothing_more_on_a_connection_that_goes_on() {
-    let authority = Authority::new("operators");
+    let authority = TestCa::new("operators");
     let harness = guarded(&authority, None).await;
     // The certificate is valid by this machine's clock, which TLS uses.
     let now = UNIX_EPOCH.elapsed().unwrap();
@@ -240,7 +240,7 @@ async fn a_certificate_that_ends_opens_nothing_more_on_a_connection_that_goes_on
 
 #[tokio::test]
 async fn a_token_counts_for_more_than_a_certificate_and_both_ways_work_at_once() {
-    let authority = Authority::new("operators");
+    let authority = TestCa::new("operators");
     let harness = guarded(&authority, Some("the-operator")).await;
     let alice = authority.sign("alice", |_| {});
     let bare = connect(&harness, None).connect().await.unwrap();
@@ -265,7 +265,7 @@ async fn a_token_counts_for_more_than_a_certificate_and_both_ways_work_at_once()
 
 #[tokio::test]
 async fn the_audit_trail_names_who_showed_a_certificate() {
-    let authority = Authority::new("operators");
+    let authority = TestCa::new("operators");
     let harness = guarded(&authority, None).await;
     let alice = authority.sign("alice", |_| {});
     let channel = connect(&harness, Some(&alice)).connect_lazy();
@@ -286,7 +286,7 @@ async fn the_audit_trail_names_who_showed_a_certificate() {
 
 #[tokio::test]
 async fn an_oauth_client_logs_in_by_the_name_in_its_certificate() {
-    let authority = Authority::new("operators");
+    let authority = TestCa::new("operators");
     let harness = guarded(&authority, None).await;
     let alice = authority.sign("alice", |_| {});
     let channel = connect(&harness, Some(&alice)).connect_lazy();
@@ -345,7 +345,7 @@ async fn an_oauth_client_logs_in_by_the_name_in_its_certificate() {
 
 #[tokio::test]
 async fn a_sandbox_token_works_only_with_the_certificate_that_it_was_issued_for() {
-    let authority = Authority::new("agents");
+    let authority = TestCa::new("agents");
     let mut harness = guarded(&authority, Some("the-operator")).await;
     let (pem, key) = authority.sign_pem("agent-1", |_| {});
     let own = Identity::from_pem(&pem, key);

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use evermint_core::command::{AddAuthority, AdvanceAuthority, Command, RegisterReplica};
+use evermint_core::command::{AddClusterCa, AdvanceClusterCa, Command, RegisterReplica};
 use evermint_core::id::{CredentialId, CredentialKey, InstallationId, Name, Workspace};
 use evermint_core::profile::Scope;
 use evermint_core::secret::{DataKeyId, Sealed};
@@ -512,7 +512,7 @@ async fn restore(harness: &Harness, workspace: &'static str) {
         let position = change.position;
         let next = harness
             .cluster
-            .apply(Command::AdvanceAuthority(AdvanceAuthority { position }));
+            .apply(Command::AdvanceClusterCa(AdvanceClusterCa { position }));
         next.outcome.unwrap();
     }
 }
@@ -528,7 +528,7 @@ async fn a_call_changes_and_reveals_what_the_role_of_its_caller_allows_and_nothi
         });
         harness.cluster.apply(register).outcome.unwrap();
     }
-    let authority = Command::AddAuthority(AddAuthority {
+    let authority = Command::AddClusterCa(AddClusterCa {
         certificate: vec![1],
         key: Sealed {
             key: DataKeyId(1),
@@ -597,14 +597,14 @@ fn every_method_for_operators_is_tried_or_harmless() {
         };
         let is_tried = ACTS.iter().any(|act| act.path == path);
         let is_harmless = HARMLESS.contains(&path);
-        let expected = match method.who {
+        let expected = match method.callers {
             AllowedCallers::Anyone | AllowedCallers::Sandbox => (false, false),
             _ if is_harmless => (false, true),
             _ => (true, false),
         };
         assert_eq!((is_tried, is_harmless), expected, "{path}");
         assert!(
-            !is_harmless || method.who == AllowedCallers::Operator(Reader),
+            !is_harmless || method.callers == AllowedCallers::Operator(Reader),
             "{path}"
         );
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
 use evermint_gateway::testing::{FakeCluster, WantMaterial};
-use evermint_gateway::{Bounds, Config, Error, LocalApi, Ports, ReadLimits, Web, serve};
+use evermint_gateway::{Bounds, Config, LocalApi, Ports, ReadLimits, ServerError, Web, serve};
 use evermint_proto::v1;
 use evermint_proto::v1::audit_client::AuditClient;
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -28,7 +28,7 @@ pub(crate) struct Harness {
     pub(crate) address: SocketAddr,
     pub(crate) channel: Channel,
     pub(crate) shutdown: CancellationToken,
-    pub(crate) server: JoinHandle<Result<(), Error>>,
+    pub(crate) server: JoinHandle<Result<(), ServerError>>,
 }
 
 impl Harness {

@@ -150,12 +150,12 @@ async fn an_import_tells_every_problem_and_takes_all_or_nothing() {
         .into_inner();
     assert!(warned.valid && warned.findings[0].warning);
     for yaml in ["", "# nothing\n", "a: &x [*x]\n"] {
-        let judged = profiles
+        let linted = profiles
             .lint_profiles(lint(vec![text(yaml)]))
             .await
             .unwrap()
             .into_inner();
-        assert!(!judged.valid && !judged.findings.is_empty(), "{yaml:?}");
+        assert!(!linted.valid && !linted.findings.is_empty(), "{yaml:?}");
     }
     let huge = profiles
         .lint_profiles(lint(vec![text(&"#".repeat(2 << 20))]))
@@ -346,7 +346,9 @@ async fn the_token_endpoint_is_the_profiles() {
     let harness = Harness::start().await;
     import(&harness, CRM, false).await;
     create(&harness, "sales", "crm", &[]).await.unwrap();
-    create(&harness, "other", "unheard-of", &[]).await.unwrap();
+    create(&harness, "other", "unknown-type", &[])
+        .await
+        .unwrap();
     let refused = async |request: v1::ConfigureRefreshRequest, told: &[&str]| {
         let status = harness
             .refreshes()
@@ -396,7 +398,7 @@ async fn the_token_endpoint_is_the_profiles() {
     .await;
     refused(
         client_credentials("other", "T"),
-        &["unheard-of, which no profile describes"],
+        &["unknown-type, which no profile describes"],
     )
     .await;
 }

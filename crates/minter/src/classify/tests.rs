@@ -86,7 +86,7 @@ fn a_reason_that_no_retry_changes_is_final_under_the_statuses_made_for_it() {
 }
 
 #[test]
-fn an_answer_without_a_reason_is_judged_by_its_status() {
+fn an_answer_without_a_reason_is_classified_by_its_status() {
     for (status, body, consuming, other) in [
         (200, "", Unclear, Transient),
         (200, "<html>", Unclear, Transient),
@@ -165,21 +165,21 @@ fn no_answer_is_unsent_or_lost() {
         (OAuth2ClientCredentials, Transient),
         (GoogleServiceAccountJwt, Transient),
     ] {
-        let judge = ErrorClassifier {
+        let classifier = ErrorClassifier {
             strategy,
             redactor: &redactor,
             proof: Proof::Static,
         };
-        let unsent = judge.no_answer(NoAnswer::Unsent {
+        let unsent = classifier.no_answer(NoAnswer::Unsent {
             cause: "no route".to_owned(),
             retry_after: Some(Duration::from_secs(3)),
         });
         assert_eq!(unsent.class, Unsent);
         assert_eq!(unsent.retry_after_ms, Some(3_000));
         let cause = "torn".to_owned();
-        assert_eq!(judge.no_answer(NoAnswer::Lost { cause }).class, lost);
+        assert_eq!(classifier.no_answer(NoAnswer::Lost { cause }).class, lost);
         let refused = crate::EndpointRefused("must be https".to_owned());
-        let refused = judge.no_answer(NoAnswer::Refused(refused));
+        let refused = classifier.no_answer(NoAnswer::Refused(refused));
         assert_eq!(refused.class, ConfigRefused);
         assert!(!refused.remedy.is_empty());
     }

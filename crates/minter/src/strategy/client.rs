@@ -193,7 +193,7 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     MaterialField::public(
         "error.*",
         MaterialFormat::OneOf(&[MEANINGS[0].0, MEANINGS[1].0, MEANINGS[2].0]),
-        "the meaning of the issuer's own error code: the grant has ended, the client or the request is wrong, or try later: error.token_dead=grant",
+        "the meaning of the issuer's own error code: the grant has ended, the client or the request is wrong, or try later: error.token_revoked=grant",
     ),
 ];
 
@@ -215,11 +215,11 @@ fn check_path(path: &str) -> Result<(), String> {
 }
 
 /// The time to wait after too many requests, if the material names the header with it.
-pub(crate) fn pause(material: &Material<'_>, answer: &IssuerResponse) -> Option<u64> {
+pub(crate) fn requested_delay(material: &Material<'_>, answer: &IssuerResponse) -> Option<u64> {
     let value = answer.headers.get(material.get(RETRY_HEADER)?)?;
     let now = answer.date().unwrap_or(answer.received_at);
-    let pause = lifetime::of_field(&Value::from(value.to_str().ok()?), now)?;
-    Some(millis(pause).min(RETRY_AFTER_MAX_MS))
+    let requested_delay = lifetime::of_field(&Value::from(value.to_str().ok()?), now)?;
+    Some(millis(requested_delay).min(RETRY_AFTER_MAX_MS))
 }
 
 /// The settings for responses, for operators.

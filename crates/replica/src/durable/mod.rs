@@ -25,7 +25,7 @@ use tokio::sync::{oneshot, watch};
 use crate::metrics::Metrics;
 
 pub(crate) use self::chunk::Digest;
-pub(crate) use self::table::{Change, Table};
+pub(crate) use self::table::{Table, TableChange};
 
 /// Version of the storage format. A store with another one is refused.
 pub(crate) const FORMAT: u32 = 1;
@@ -117,9 +117,9 @@ pub(crate) type Waiter = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A sled database. Clones share it; it is closed when the last one is dropped.
 #[derive(Clone)]
-pub(crate) struct Store(Arc<Inner>);
+pub(crate) struct Store(Arc<StoreInner>);
 
-struct Inner {
+struct StoreInner {
     db: sled::Db,
     path: PathBuf,
     // Dropped after `db`: when the queue ends, the thread has the last handle to the database.
@@ -171,7 +171,7 @@ impl Store {
             .name("evermint-sync".to_owned())
             .spawn(move || syncer.run(&waiters))
             .map_err(StoreError::io("start the sync thread"))?;
-        let store = Self(Arc::new(Inner {
+        let store = Self(Arc::new(StoreInner {
             db,
             path: path.to_owned(),
             queue,
@@ -308,7 +308,7 @@ impl Store {
 
 /// A handle on a store that does not keep it open.
 pub(crate) struct WeakStore {
-    store: Weak<Inner>,
+    store: Weak<StoreInner>,
     pub(crate) metrics: Metrics,
 }
 

@@ -7,7 +7,7 @@ use super::chunk::{self, Digest};
 use super::{Damage, Store, StoreError};
 
 /// A change of one record: its key, and its value or `None` to remove it.
-pub(crate) type Change = (Vec<u8>, Option<Vec<u8>>);
+pub(crate) type TableChange = (Vec<u8>, Option<Vec<u8>>);
 
 /// An ordered map of records. Clones share it.
 #[derive(Clone)]
@@ -67,7 +67,7 @@ impl Table {
     }
 
     /// Applies all changes, or none.
-    pub(crate) fn apply(&self, changes: Vec<Change>) -> Result<(), StoreError> {
+    pub(crate) fn apply(&self, changes: Vec<TableChange>) -> Result<(), StoreError> {
         let mut ignored = Digest::default();
         let staged = self.stage(changes, &mut ignored)?;
         self.commit(staged)
@@ -87,7 +87,7 @@ impl Table {
     /// Prepares changes, and updates `digest`.
     pub(crate) fn stage(
         &self,
-        changes: Vec<Change>,
+        changes: Vec<TableChange>,
         digest: &mut Digest,
     ) -> Result<Staged, StoreError> {
         let mut batch = sled::Batch::default();

@@ -84,22 +84,22 @@ impl Watched {
     ///
     /// # Errors
     /// `PERMISSION_DENIED`; `INVALID_ARGUMENT` if no certificate can contain the host.
-    pub(crate) fn check_newcomer(&self, state: &State, address: &str) -> Result<(), Status> {
+    pub(crate) fn check_joining_host(&self, state: &State, address: &str) -> Result<(), Status> {
         if matches!(self.names, CertificateNames::Shared(_)) {
             return Ok(());
         }
-        let newcomer = host(address).map_err(Status::invalid_argument)?;
+        let joiner = host(address).map_err(Status::invalid_argument)?;
         let replicas = state.replicas.values();
         let mut allowed = self
             .allowed
             .iter()
             .chain(replicas.map(|replica| &replica.peer_address));
-        if allowed.any(|allowed| host(allowed).as_ref() == Ok(&newcomer)) {
+        if allowed.any(|allowed| host(allowed).as_ref() == Ok(&joiner)) {
             return Ok(());
         }
         Err(Status::permission_denied(format!(
             "{} may not join: it is neither in peers nor in peer_allow of the replica that it asked",
-            newcomer.to_str()
+            joiner.to_str()
         )))
     }
 

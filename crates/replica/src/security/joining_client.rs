@@ -13,13 +13,13 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 
 /// Verifies servers by the digest of their authority's certificate, which they have to send.
 #[derive(Debug)]
-pub(super) struct ByAuthority {
+pub(super) struct PinnedCaVerifier {
     /// SHA-256 of the authority's certificate; `None` takes any certificate.
     authority: Option<[u8; 32]>,
     provider: Arc<CryptoProvider>,
 }
 
-impl ByAuthority {
+impl PinnedCaVerifier {
     pub(super) fn new(authority: Option<[u8; 32]>) -> Self {
         Self {
             authority,
@@ -28,7 +28,7 @@ impl ByAuthority {
     }
 }
 
-impl ServerCertVerifier for ByAuthority {
+impl ServerCertVerifier for PinnedCaVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,

@@ -5,9 +5,9 @@
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime};
 
-use evermint_core::admission::{Authority, JoinTicket, JoinTokenId, sha256};
+use evermint_core::admission::{ClusterCa, JoinTicket, JoinTokenId, sha256};
 use evermint_core::audit::Origin;
-use evermint_core::command::{AddAuthority, AdvanceAuthority, Command, Refusal, ReplaceAuthority};
+use evermint_core::command::{AddClusterCa, AdvanceClusterCa, Command, Refusal, ReplaceClusterCa};
 use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
@@ -25,9 +25,9 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::CertificateNames;
-use super::authority::{CaSigner, CertificateRequest, Issued, draw, nobodys, request};
-use super::joining_client::ByAuthority;
-use super::newcomer::{Admitted, JoinIdentity};
+use super::cluster_ca::{CaSigner, CertificateRequest, Issued, draw, nobodys, request};
+use super::join_identity::{Admitted, JoinIdentity};
+use super::joining_client::PinnedCaVerifier;
 use crate::config::{BuiltInTls, Config};
 use crate::error::Error;
 use crate::identity::{DiskIdentity, Member};
@@ -53,7 +53,7 @@ pub(crate) struct BuiltIn {
     client: watch::Sender<Arc<ClientConfig>>,
     joining_client: ClientConfigs,
     me: OnceLock<Member>,
-    newcomer: Mutex<JoinIdentity>,
+    join_identity: Mutex<JoinIdentity>,
     current: Mutex<Option<CurrentCertificate>>,
 }
 
@@ -79,18 +79,18 @@ impl BuiltIn {
         tls: &BuiltInTls,
         identity: &DiskIdentity,
     ) -> Result<Self, Error> {
-        let newcomer =
+        let join_identity =
             JoinIdentity::open(&config.data_dir, &config.keyring, identity.installation)?;
         let nobody = identity_of(
-            nobodys(&newcomer.key).map_err(unusable)?,
+            nobodys(&join_identity.key).map_err(unusable)?,
             None,
-            &newcomer.key,
+            &join_identity.key,
         )?;
         let server = server_config(nobody, ClientAuth::None)?;
         // No authority has this digest: without its own certificate, a replica accepts no members.
-        let client = client_config(Arc::new(ByAuthority::new(Some([0; 32]))), None)?;
+        let client = client_config(Arc::new(PinnedCaVerifier::new(Some([0; 32]))), None)?;
         let authority = tls.ticket.as_ref().map(|ticket| ticket.authority);
-        let joining_client = client_config(Arc::new(ByAuthority::new(authority)), None)?;
+        let joining_client = client_config(Arc::new(PinnedCaVerifier::new(authority)), None)?;
         Ok(Self {
             keyring: Arc::clone(&config.keyring),
             lifetime: tls.lifetime,
@@ -99,7 +99,7 @@ impl BuiltIn {
             client: watch::channel(Arc::new(client)).0,
             joining_client: watch::channel(Arc::new(joining_client)).1,
             me: OnceLock::new(),
-            newcomer: Mutex::new(newcomer),
+            join_identity: Mutex::new(join_identity),
             current: Mutex::default(),
         })
     }
@@ -130,8 +130,11 @@ impl BuiltIn {
 
     /// Whether the state, or the last response of the cluster, contains the data for a member's certificate.
     pub(crate) fn is_known(&self, state: &State) -> bool {
-        let newcomer = self.newcomer.lock().unwrap_or_else(PoisonError::into_inner);
-        let admitted = newcomer.admitted.as_ref();
+        let join_identity = self
+            .join_identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        let admitted = join_identity.admitted.as_ref();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let is_good = |a: &Admitted| now.is_ok_and(|now| now.as_secs() < a.ends);
         state.authority.is_some() || admitted.is_some_and(is_good)
@@ -139,9 +142,12 @@ impl BuiltIn {
 
     /// Returns the certificate request of a new replica. Its key is on the disk before the request is sent.
     pub(crate) fn ask(&self) -> Result<Vec<u8>, Error> {
-        let newcomer = self.newcomer.lock().unwrap_or_else(PoisonError::into_inner);
-        newcomer.write()?;
-        request(&newcomer.key).map_err(unusable)
+        let join_identity = self
+            .join_identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        join_identity.write()?;
+        request(&join_identity.key).map_err(unusable)
     }
 
     /// Stores the cluster's response, if it is from the authority in the join token.
@@ -150,29 +156,39 @@ impl BuiltIn {
         if Some(sha256(&answer.authority)) != expected {
             return Err("the response is not signed by the CA of the join token".to_owned());
         }
-        let mut newcomer = self.newcomer.lock().unwrap_or_else(PoisonError::into_inner);
-        newcomer.admitted = Some(Admitted::new(
+        let mut join_identity = self
+            .join_identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        join_identity.admitted = Some(Admitted::new(
             answer.certificate.to_vec(),
             answer.authority.to_vec(),
             self.lifetime,
         ));
-        newcomer.write().map_err(|e| e.to_string())
+        join_identity.write().map_err(|e| e.to_string())
     }
 
     /// Sets the identity of this replica. Data that is not in the local state yet comes from the cluster's
     /// response.
     pub(crate) fn settle(&self, me: Member, state: &State) -> Result<(), Error> {
         self.me.get_or_init(|| me);
-        let newcomer = self.newcomer.lock().unwrap_or_else(PoisonError::into_inner);
+        let join_identity = self
+            .join_identity
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         if state.authority.is_some() {
-            newcomer.forget();
-        } else if let Some(admitted) = &newcomer.admitted {
+            join_identity.forget();
+        } else if let Some(admitted) = &join_identity.admitted {
             let certificate = CertificateDer::from(admitted.certificate.clone());
             let ends = SystemTime::UNIX_EPOCH + Duration::from_secs(admitted.ends);
             let authorities = [admitted.authority.as_slice()];
-            self.wear(Issued { certificate, ends }, &authorities, &newcomer.key)?;
+            self.wear(
+                Issued { certificate, ends },
+                &authorities,
+                &join_identity.key,
+            )?;
         }
-        drop(newcomer);
+        drop(join_identity);
         self.renew(state)
     }
 
@@ -228,11 +244,11 @@ impl BuiltIn {
         Ok(())
     }
 
-    fn signer(&self, state: &State, authority: &Authority) -> Result<CaSigner, Error> {
+    fn signer(&self, state: &State, authority: &ClusterCa) -> Result<CaSigner, Error> {
         let sealed = |e: evermint_seal::Error| Error::Config(e.to_string());
         let keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
         self.keyring.load(keys).map_err(sealed)?;
-        let key = self.keyring.open(&Context::Authority, &authority.key);
+        let key = self.keyring.open(&Context::ClusterCa, &authority.key);
         CaSigner::new(&authority.certificate, &key.map_err(sealed)?).map_err(unusable)
     }
 
@@ -286,11 +302,11 @@ impl BuiltIn {
         if state.authority.is_none() {
             let (certificate, key) = draw().map_err(unusable)?;
             let key = self.seal(&state, &key)?;
-            let command = Command::AddAuthority(AddAuthority { certificate, key });
+            let command = Command::AddClusterCa(AddClusterCa { certificate, key });
             match propose::propose(local, command).await?.outcome {
                 Ok(_) => tracing::info!("the cluster has a certificate authority"),
                 // The answer to the first try was lost.
-                Err(Refusal::AuthorityExists) => {}
+                Err(Refusal::ClusterCaExists) => {}
                 Err(refusal) => return Err(refusal.into()),
             }
         }
@@ -304,7 +320,7 @@ impl BuiltIn {
     pub(crate) async fn replace(&self, local: &Local, by: Option<Origin>) -> Result<(), Error> {
         let (certificate, key) = draw().map_err(unusable)?;
         let key = self.seal(&local.views.state(), &key)?;
-        let command = Command::ReplaceAuthority(ReplaceAuthority { certificate, key });
+        let command = Command::ReplaceClusterCa(ReplaceClusterCa { certificate, key });
         let answer = propose::propose_for(local, by, command).await?;
         answer.outcome.map(drop).map_err(Error::from)
     }
@@ -313,7 +329,7 @@ impl BuiltIn {
         let sealed = |e: evermint_seal::Error| Error::Config(e.to_string());
         let keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
         self.keyring.load(keys).map_err(sealed)?;
-        self.keyring.seal(&Context::Authority, key).map_err(sealed)
+        self.keyring.seal(&Context::ClusterCa, key).map_err(sealed)
     }
 }
 
@@ -374,7 +390,7 @@ pub(crate) async fn advance(local: Arc<Local>) {
         let position = change.position;
         match propose::propose(
             &local,
-            Command::AdvanceAuthority(AdvanceAuthority { position }),
+            Command::AdvanceClusterCa(AdvanceClusterCa { position }),
         )
         .await
         {

@@ -12,12 +12,12 @@
 //! A new replica proves the same. With built-in certificates it also needs a join token; with certificates
 //! from files, its host has to be on the list of the replica that it asks.
 
-mod authority;
+mod cluster_ca;
 mod files;
+mod join_identity;
 mod joining_client;
 mod keeper;
 mod names;
-mod newcomer;
 mod proof;
 
 use std::sync::Arc;

@@ -34,7 +34,7 @@ pub fn timing() -> RaftTiming {
         heartbeat: Duration::from_millis(100),
         election_timeout_min: Duration::from_millis(400),
         election_timeout_max: Duration::from_millis(800),
-        beat: Duration::from_millis(100),
+        status_interval: Duration::from_millis(100),
         lost_after: Duration::from_secs(1),
         stable_after: Duration::from_millis(300),
         propose: Duration::from_secs(10),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use evermint_agent_tests::{Api, Judge};
+use evermint_agent_tests::{Api, TokenCheck};
 use evermint_cluster_tests::{
     Admin, Cluster, Idp, Mints, Options, Process, Refreshing, Sandboxes, eventually, evermint, say,
     unix_ms,
@@ -51,7 +51,7 @@ const SANDBOX: &str = "agent-1";
 #[tokio::test(flavor = "multi_thread")]
 async fn no_call_fails_while_replicas_are_killed_paused_and_started_again() {
     let idp = Arc::new(Idp::built_in(ACCESS_TTL).await);
-    let api = Api::judged(judge(Arc::clone(&idp))).await;
+    let api = Api::checking(token_check(Arc::clone(&idp))).await;
     let mut cluster = Cluster::start(Options::default()).await;
     let admin = cluster.admin().clone();
     let credential = register(&admin, &idp, &api).await;
@@ -196,7 +196,7 @@ impl Agent {
 }
 
 /// Returns the API's check of a token, by the issuer's records.
-fn judge(idp: Arc<Idp>) -> Judge {
+fn token_check(idp: Arc<Idp>) -> TokenCheck {
     /// How long the list of issued tokens is cached.
     const FRESH: Duration = Duration::from_millis(250);
     let known = Arc::new(Mutex::new((Instant::now() - FRESH, History::default())));

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trail_that_lacks_its_beginning_is_not_judged() {
+    fn a_trail_that_lacks_its_beginning_is_not_checked() {
         let tale = good().audited("p", "d", (80, 90), "committed", 3);
         tale.is_good(check);
     }

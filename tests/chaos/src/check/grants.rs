@@ -50,7 +50,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         let is_alive = families.any(|alive| alive);
         match verdict.as_str() {
             "fresh" if !is_alive && !revoked => {
-                broken("its status is fresh, but its grant is dead".to_owned());
+                broken("its status is fresh, but its grant is invalid".to_owned());
             }
             // Temporary errors are retried, and the value is served meanwhile.
             "fresh" | "retrying" | "throttled" => {}
@@ -75,7 +75,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 /// Finds grants that were replaced although none of their mints was in doubt.
 fn replaced(seen: &Seen<'_>) -> Vec<Violation> {
     let mut by_client: BTreeMap<&str, Vec<&Made<'_>>> = BTreeMap::new();
-    for made in seen.calls.iter().filter(|made| made.who.contains(CARER)) {
+    for made in seen.calls.iter().filter(|made| made.caller.contains(CARER)) {
         if let Call::ConfigureRefresh { client, .. } = made.what
             && made.acknowledged().is_some()
         {
@@ -149,7 +149,7 @@ mod tests {
     #[test]
     fn a_credential_that_works_is_fine() {
         ends(calm(), "fresh", false, true).is_good(check);
-        ends(calm(), "fresh", false, false).is_bad(check, "its grant is dead");
+        ends(calm(), "fresh", false, false).is_bad(check, "its grant is invalid");
         ends(calm(), "retrying", false, true).is_good(check);
         ends(calm(), "expired", false, true).is_bad(check, "its final status is expired");
     }

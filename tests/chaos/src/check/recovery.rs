@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_that_was_never_healed_is_not_judged() {
+    fn a_run_that_was_never_healed_is_not_checked() {
         Tale::begin().is_good(check);
     }
 }

@@ -238,8 +238,8 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_grant_is_tried_once_more_for_each_request() {
-        let dead = |tale: Tale, at| {
+    fn a_revoked_grant_is_tried_once_more_for_each_request() {
+        let invalid = |tale: Tale, at| {
             tale.request((at, at + 1), "c", |r| {
                 r.presented = Some("r1".to_owned());
                 r.status = Some(400);
@@ -251,11 +251,11 @@ mod tests {
             key: "K".to_owned(),
         };
         let tale = good().audited("p", "t", (20, 30), "in_doubt", 0);
-        let tale = dead(tale, 40).ok((50, 51), rotate);
-        dead(tale.clone(), 60).is_good(check);
-        dead(dead(tale, 60), 70).is_bad(check, "no mint in doubt explains it");
+        let tale = invalid(tale, 40).ok((50, 51), rotate);
+        invalid(tale.clone(), 60).is_good(check);
+        invalid(invalid(tale, 60), 70).is_bad(check, "no mint in doubt explains it");
         let unasked = good().audited("p", "t", (20, 30), "in_doubt", 0);
-        dead(dead(unasked, 40), 60).is_bad(check, "no mint in doubt explains it");
+        invalid(invalid(unasked, 40), 60).is_bad(check, "no mint in doubt explains it");
     }
 
     #[test]

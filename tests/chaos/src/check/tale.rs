@@ -54,20 +54,20 @@ impl Tale {
 
     /// Adds a call that is acknowledged, refused (`Some("")`) or never answered (`None`).
     fn call(self, from: u64, what: Call, end: impl FnOnce(u64) -> Option<(u64, Event)>) -> Self {
-        let who = format!("operator-{}", self.calls + 1);
-        self.call_by(who, from, what, end)
+        let caller = format!("operator-{}", self.calls + 1);
+        self.call_by(caller, from, what, end)
     }
 
     fn call_by(
         mut self,
-        who: String,
+        caller: String,
         from: u64,
         what: Call,
         end: impl FnOnce(u64) -> Option<(u64, Event)>,
     ) -> Self {
         self.calls += 1;
         let call = self.calls;
-        let this = self.note(from, Event::Invoke { call, who, what });
+        let this = self.note(from, Event::Invoke { call, caller, what });
         match end(call) {
             Some((at, event)) => this.note(at, event),
             None => this,
@@ -80,8 +80,8 @@ impl Tale {
     }
 
     /// Adds an acknowledged call of a given operator.
-    pub(super) fn ok_by(self, who: &str, (from, to): (u64, u64), what: Call) -> Self {
-        self.call_by(who.to_owned(), from, what, |call| {
+    pub(super) fn ok_by(self, caller: &str, (from, to): (u64, u64), what: Call) -> Self {
+        self.call_by(caller.to_owned(), from, what, |call| {
             let (replica, answer) = (0, Answer::Written { position: 1 });
             let ok = Event::Ok {
                 call,

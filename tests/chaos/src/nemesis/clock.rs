@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::failpoint::available;
 use crate::history::Place;
 use crate::rng::SeededRng;
@@ -113,9 +113,9 @@ impl Nemesis for Jump {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(place) = victim(world, rng) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let most = rng
             .pick(&[10_000, 60_000, 600_000, 7_200_000])
@@ -129,7 +129,7 @@ impl Nemesis for Jump {
         set(world, place, 0).map_err(|e| Missed(e.to_string()))?;
         fault.bites(seen?);
         is_ahead(world, place, 0).await?;
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -151,9 +151,9 @@ impl Nemesis for Drift {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(place) = victim(world, rng) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         // Half or double speed.
         let percent: i64 = if self.slow { -50 } else { 100 };
@@ -172,7 +172,7 @@ impl Nemesis for Drift {
         set(world, place, 0).map_err(|e| Missed(e.to_string()))?;
         fault.bites(seen?);
         is_ahead(world, place, 0).await?;
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use evermint_issuer::{Fault as Script, Handle, History, Mode, Record};
 use tokio::time::{sleep, timeout};
 
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::history::{Issuer, Place};
 use crate::issuer_proxy::ProxyMode;
 use crate::load;
@@ -81,7 +81,7 @@ impl Nemesis for IssuerProxies {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let mut places: Vec<Place> = (0..world.places.len()).collect();
         if self.one {
             places = rng.pick(&world.up()).into_iter().collect();
@@ -129,7 +129,7 @@ impl Nemesis for IssuerProxies {
                 return Err(Missed("no connection reached the proxy".to_owned()));
             }
         }
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -151,7 +151,7 @@ impl Nemesis for Storm {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let mode = match self.status {
             429 => Mode::too_many_requests(1),
             status => Mode::status(status),
@@ -176,7 +176,7 @@ impl Nemesis for Storm {
                 return Err(Missed(why.to_owned()));
             }
         }
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -219,7 +219,7 @@ impl Nemesis for LoseAnswer {
         3
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let mode = match self.torn {
             true => Mode::Torn,
             false => Mode::DropAfter,
@@ -245,7 +245,7 @@ impl Nemesis for HoldAnswer {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let budget = times::TICKET_TTL - times::TICKET_MARGIN;
         let ms = rng.time(&(budget * 6 / 10..budget * 12 / 10)).as_millis();
         let mode = Mode::DelayAfter {
@@ -272,11 +272,11 @@ impl Nemesis for ChangeSecret {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let of_strict = |c: &&Credential| c.issuer == Issuer::Strict;
         let strict: Vec<_> = world.credentials.iter().filter(of_strict).collect();
         let Some(credential) = rng.pick(&strict) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let (issuer, name) = (world.strict.handle(), &credential.client);
         let secret = format!("{name}-secret-{}", world.recorder.number());
@@ -306,9 +306,9 @@ impl Nemesis for ChangeSecret {
         }
         // Another operator may have configured the new secret before the old one was used.
         Ok(if fault.is_some() {
-            Struck::Yes
+            Injected::Yes
         } else {
-            Struck::No
+            Injected::No
         })
     }
 }
@@ -319,14 +319,14 @@ async fn one_answer(
     rng: &mut SeededRng,
     mode: Mode,
     bound: Duration,
-) -> Result<Struck, Missed> {
+) -> Result<Injected, Missed> {
     let strict = world
         .credentials
         .iter()
         .filter(|c| c.issuer == Issuer::Strict);
     let strict: Vec<_> = strict.collect();
     let Some(credential) = rng.pick(&strict) else {
-        return Ok(Struck::No);
+        return Ok(Injected::No);
     };
     let (issuer, client) = (world.strict.handle(), &credential.client);
     let began = last_seq(issuer);
@@ -338,9 +338,9 @@ async fn one_answer(
     issuer.clear_faults_of(Some(client));
     // The client's mint may have been in doubt, or another fault affected its request.
     if met.is_err() {
-        return Ok(Struck::No);
+        return Ok(Injected::No);
     }
     let fault = world.fault(nemesis.family(), nemesis.name(), &[], client);
     fault.bites(format!("a request of {client} was answered so"));
-    Ok(Struck::Yes)
+    Ok(Injected::Yes)
 }

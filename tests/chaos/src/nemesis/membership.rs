@@ -8,7 +8,7 @@ use evermint_proto::v1::RemoveReplicaRequest;
 use evermint_proto::v1::cluster_client::ClusterClient;
 use tokio::time::sleep;
 
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::history::Place;
 use crate::rng::SeededRng;
 use crate::world::World;
@@ -40,7 +40,7 @@ impl Nemesis for GrowAndShrink {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let spares: Vec<Place> = world.spares().collect();
         let fault = world.fault(self.family(), self.name(), &spares, "");
         for place in &spares {
@@ -61,7 +61,7 @@ impl Nemesis for GrowAndShrink {
             std::fs::remove_dir_all(&world.places[place].data_dir)
                 .map_err(|e| Missed(format!("the disk of replica {place}: {e}")))?;
         }
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 

@@ -2,7 +2,7 @@
 //! that it took effect, and repairs the damage.
 //!
 //! A fault that did not take effect fails the run: [`Missed`]. If the fault is impossible at the moment (no
-//! place is free, no mint is open), the result is [`Struck::No`], and another one is chosen.
+//! place is free, no mint is open), the result is [`Injected::No`], and another one is chosen.
 
 pub mod clock;
 pub mod issuer;
@@ -32,7 +32,7 @@ impl From<String> for Missed {
 
 /// Result of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Struck {
+pub enum Injected {
     /// The fault took effect, and is over.
     Yes,
     /// The fault was impossible at the moment.
@@ -58,7 +58,7 @@ pub trait Nemesis: Send + Sync {
     ///
     /// # Errors
     /// If the fault was injected and did not take effect.
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed>;
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed>;
 }
 
 /// Nemeses that run one after the other; tracks run at the same time.

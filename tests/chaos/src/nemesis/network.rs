@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::history::Place;
 use crate::net::netem::Netem;
 use crate::net::{Harm, Network, Rule};
@@ -148,9 +148,9 @@ impl Nemesis for Cut {
         if self.shape == Shape::Long { 4 } else { 10 }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(ways) = self.ways(world, rng) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let harm = match self.shape {
             Shape::Reset => Harm::Reset,
@@ -177,7 +177,7 @@ impl Nemesis for Loss {
         "lose packets"
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let percent = u32::try_from(rng.number(5..35)).unwrap_or(5);
         let members: Vec<Place> = world.members().collect();
         let mut ways = both(&members, &members);
@@ -195,7 +195,7 @@ async fn harm_ways(
     ways: &[(Place, Place)],
     harm: Harm,
     length: Duration,
-) -> Result<Struck, Missed> {
+) -> Result<Injected, Missed> {
     let mut hit: Vec<Place> = ways.iter().map(|(from, _)| *from).collect();
     hit.sort_unstable();
     hit.dedup();
@@ -227,7 +227,7 @@ async fn harm_ways(
     if let Err(why) = &told {
         fault.missed(why);
     }
-    told.map(|()| Struck::Yes).map_err(Missed)
+    told.map(|()| Injected::Yes).map_err(Missed)
 }
 
 /// Waits until a rule has affected a packet. Replicas that are down send none.
@@ -260,14 +260,14 @@ impl Nemesis for Cable {
         "pull a cable"
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Network::Namespaces(net) = &world.net else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         // For clients, this replica is as unavailable as a killed one.
         let members: Vec<Place> = world.members().collect();
         let Some(claim) = rng.pick(&members).and_then(|place| world.claim(&[place])) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let place = claim.places[0];
         let length = rng.time(&CUT);
@@ -293,7 +293,7 @@ impl Nemesis for Cable {
         sleep(length).await;
         net.cable(place, true).await?;
         seen?;
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -314,13 +314,13 @@ impl Nemesis for Narrow {
         6
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Network::Namespaces(net) = &world.net else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let members: Vec<Place> = world.members().collect();
         let Some(place) = world.leading_member().or_else(|| rng.pick(&members)) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let detail = format!("{NARROW_KBIT} kbit/s");
         let fault = world.fault(self.family(), self.name(), &[place], detail);
@@ -333,7 +333,7 @@ impl Nemesis for Narrow {
             0 => fault.bites("the limit was set, and no packet had to wait"),
             n => fault.bites(format!("{n} packets had to wait, or were dropped")),
         }
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -355,10 +355,10 @@ impl Nemesis for Delay {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let members: Vec<Place> = world.members().collect();
         let Some(place) = rng.pick(&members) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         // Up to the limit that elections tolerate, and beyond.
         let delay = rng.time(&(Duration::from_millis(20)..Duration::from_millis(400)));
@@ -380,7 +380,7 @@ impl Nemesis for Delay {
             }
             Ok(packets) => {
                 fault.bites(format!("{packets} packets delayed"));
-                Ok(Struck::Yes)
+                Ok(Injected::Yes)
             }
             Err(why) => {
                 fault.missed(&why);

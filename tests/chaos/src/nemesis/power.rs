@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::process::{acknowledged_write, back, failed_reads};
-use super::{Missed, Nemesis, Struck, storage};
+use super::{Injected, Missed, Nemesis, storage};
 use crate::disk::{Cutter, Disk};
 use crate::history::{Call, Event, Failover, Place};
 use crate::operator::Operator;
@@ -137,10 +137,10 @@ impl Nemesis for Cut {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         // One cut at a time: its ledger has to be read on every replica.
         let Some(claim) = world.claim_all(ALL).await else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let dark = self.places(&claim, rng);
         let ledger = Ledger::open(world, rng).await?;
@@ -191,7 +191,7 @@ impl Nemesis for Cut {
             mint_ms: None,
             failed_reads: failed_reads(world) - failed_before,
         }));
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 

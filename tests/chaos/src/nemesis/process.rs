@@ -6,7 +6,7 @@ use std::time::Duration;
 use evermint_issuer::{Fault as Script, Mode, Release};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::history::{Event, Failover, Issuer, Place};
 use crate::rng::SeededRng;
 use crate::settings::times;
@@ -83,9 +83,9 @@ impl Nemesis for Kill {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(claim) = world.claim_one(&self.victim.places(world, rng)) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let place = claim.places[0];
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
@@ -94,7 +94,7 @@ impl Nemesis for Kill {
         sleep(rng.time(&AWAY)).await;
         world.places[place].start(&world.net);
         back(world, place).await?;
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -115,9 +115,9 @@ impl Nemesis for KillAll {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(claim) = world.claim_all(Duration::from_secs(20)).await else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         for place in &claim.places {
@@ -136,7 +136,7 @@ impl Nemesis for KillAll {
         for place in &claim.places {
             back(world, *place).await?;
         }
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -163,14 +163,14 @@ impl Nemesis for Pause {
         if self.ticket_halves > 10 { 3 } else { 8 }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let victim = if rng.percent(60) {
             Victim::Leader
         } else {
             Victim::Any
         };
         let Some(claim) = world.claim_one(&victim.places(world, rng)) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let place = claim.places[0];
         let length = times::TICKET_TTL * self.ticket_halves / 2;
@@ -183,7 +183,7 @@ impl Nemesis for Pause {
         sleep(length).await;
         world.places[place].resume();
         back(world, place).await?;
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -204,14 +204,14 @@ impl Nemesis for Restart {
         4
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(claim) = world.claim_one(&Victim::Any.places(world, rng)) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         restart(world, claim.places[0]).await?;
         fault.bites("the process ended, and another one answers");
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -232,7 +232,7 @@ impl Nemesis for RollingRestart {
         2
     }
 
-    async fn strike(&self, world: &Arc<World>, _rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, _rng: &mut SeededRng) -> Result<Injected, Missed> {
         let mut fault = None;
         for place in world.members() {
             let Some(claim) = world.claim(&[place]) else {
@@ -248,9 +248,9 @@ impl Nemesis for RollingRestart {
             drop(claim);
         }
         Ok(if fault.is_some() {
-            Struck::Yes
+            Injected::Yes
         } else {
-            Struck::No
+            Injected::No
         })
     }
 }
@@ -285,17 +285,17 @@ impl Nemesis for Replace {
         3
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         // The result of a mint is at first on two disks only, so no other replica may be unavailable now.
         let Some(claim) = world.claim_all(Duration::from_secs(20)).await else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let members = claim.places.clone();
         if world.well(&members, Duration::from_secs(20)).await.is_err() {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         }
         let Some(place) = rng.pick(&members) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let old = world.places[place].id();
         let fault = world.fault(self.family(), self.name(), &[place], format!("was {old:?}"));
@@ -318,7 +318,7 @@ impl Nemesis for Replace {
             .await?;
         fault.bites("it is a voter with another id");
         world.well(&members, BACK).await?;
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 
@@ -339,9 +339,9 @@ impl Nemesis for KillLeaderInFlight {
         25
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(leader) = world.leader() else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         kill_in_flight(self, world, rng, leader).await
     }
@@ -364,11 +364,11 @@ impl Nemesis for KillOwnerInFlight {
         20
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let mut places: Vec<_> = world.up();
         places.retain(|place| world.members().contains(place));
         let Some(place) = rng.pick(&places) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         kill_in_flight(self, world, rng, place).await
     }
@@ -379,12 +379,12 @@ async fn kill_in_flight(
     world: &Arc<World>,
     rng: &mut SeededRng,
     place: Place,
-) -> Result<Struck, Missed> {
+) -> Result<Injected, Missed> {
     let Some(claim) = world.claim(&[place]) else {
-        return Ok(Struck::No);
+        return Ok(Injected::No);
     };
     let Some(flight) = Flight::of(world, rng, place).await else {
-        return Ok(Struck::No);
+        return Ok(Injected::No);
     };
     let client = flight.credential.client.clone();
     let replicas = claim.places.clone();
@@ -426,7 +426,7 @@ async fn kill_in_flight(
         }));
     };
     world.aftermath.lock().await.spawn(measure);
-    Ok(Struck::Yes)
+    Ok(Injected::Yes)
 }
 
 /// A request of a replica that the strict issuer holds back before it processes it.

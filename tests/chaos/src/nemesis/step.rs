@@ -10,7 +10,7 @@ use evermint_proto::v1::Verdict;
 use tokio::time::{Instant, sleep};
 
 use super::process::{acknowledged_write, back, failed_reads, minted_after};
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::failpoint::{Armed, available};
 use crate::history::{Event, Failover, Place};
 use crate::rng::SeededRng;
@@ -101,9 +101,9 @@ impl Nemesis for KillAt {
         2
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         if !available(world) {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         }
         if Point::MINT.contains(&self.point) {
             self.in_a_mint(world, rng).await
@@ -117,12 +117,12 @@ impl Nemesis for KillAt {
 
 impl KillAt {
     /// Kills the owner of a credential when its mint reaches the failpoint.
-    async fn in_a_mint(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn in_a_mint(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let Some(target) = self.target(world, rng, |_| true).await else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let Some(claim) = world.claim(&[target.owner]) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let armed = self.arm(world, target.owner, &target.credential.key)?;
         let failed_before = failed_reads(world);
@@ -148,21 +148,21 @@ impl KillAt {
         &self,
         world: &Arc<World>,
         rng: &mut SeededRng,
-    ) -> Result<Struck, Missed> {
+    ) -> Result<Injected, Missed> {
         let stays = |place: &Place| !world.spares().contains(place);
         let Some(leader) = world.leader().filter(stays) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let other = |owner| owner != leader && stays(&owner);
         let Some(target) = self.target(world, rng, other).await else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let pair = [leader, target.owner];
         let claim = match world.claim(&pair) {
             Some(claim) => claim,
             None => match world.claim_all(ALL).await {
                 Some(claim) => claim,
-                None => return Ok(Struck::No),
+                None => return Ok(Injected::No),
             },
         };
         let key = target.credential.key.clone();
@@ -196,27 +196,31 @@ impl KillAt {
             failed_before,
             target,
         };
-        let struck = recovery.run(world, rng, claim, fault).await?;
-        Ok(if acted { struck } else { Struck::No })
+        let injected = recovery.run(world, rng, claim, fault).await?;
+        Ok(if acted { injected } else { Injected::No })
     }
 
     /// Kills the leader between its disk write and the replication.
-    async fn at_the_disk(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn at_the_disk(
+        &self,
+        world: &Arc<World>,
+        rng: &mut SeededRng,
+    ) -> Result<Injected, Missed> {
         let Some(leader) = world.leader() else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let Some(target) = self.target(world, rng, |_| true).await else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let Some(claim) = world.claim(&[leader]) else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         let failed_before = failed_reads(world);
         let armed = self.arm(world, leader, "")?;
         // The ticket of this mint is a write, if there is no other.
         world.rotate(&target.credential).await;
         if !acts(&armed, REACH).await {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         }
         let killed_at = Instant::now();
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
@@ -326,7 +330,7 @@ async fn spared<const N: usize>(
     world: &Arc<World>,
     claim: &Claim,
     armed: [Armed; N],
-) -> Result<Struck, Missed> {
+) -> Result<Injected, Missed> {
     for armed in &armed {
         armed.disarm();
     }
@@ -342,7 +346,7 @@ async fn spared<const N: usize>(
         }
         world.places[*place].may_end(false);
     }
-    Ok(Struck::No)
+    Ok(Injected::No)
 }
 
 /// Recovery after a kill.
@@ -362,7 +366,7 @@ impl Recovery {
         rng: &mut SeededRng,
         claim: Claim,
         fault: Fault,
-    ) -> Result<Struck, Missed> {
+    ) -> Result<Injected, Missed> {
         let Self {
             killed_at,
             failed_before,
@@ -406,6 +410,6 @@ impl Recovery {
             }));
         };
         world.aftermath.lock().await.spawn(measure);
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }

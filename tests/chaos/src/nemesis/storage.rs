@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::power::Grid;
 use super::process::{acknowledged_write, back, kill};
-use super::{Missed, Nemesis, Struck};
+use super::{Injected, Missed, Nemesis};
 use crate::history::Place;
 use crate::rng::SeededRng;
 use crate::tool::run;
@@ -111,7 +111,7 @@ impl Nemesis for Storage {
         }
     }
 
-    async fn strike(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Struck, Missed> {
+    async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         let damages = matches!(self.what, StorageFault::Flipped | StorageFault::Torn);
         let mut places: Vec<Place> = world.members().collect();
         rng.shuffle(&mut places);
@@ -122,10 +122,10 @@ impl Nemesis for Storage {
             false => world.claim(&[place]),
         };
         let Some(claim) = claim else {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         };
         if damages && world.well(&claim.places, ALL).await.is_err() {
-            return Ok(Struck::No);
+            return Ok(Injected::No);
         }
         world.places[place].may_end(true);
         let fault = world.fault(self.family(), self.name(), &[place], "");
@@ -143,7 +143,7 @@ impl Nemesis for Storage {
             }
         }
         world.places[place].may_end(false);
-        Ok(Struck::Yes)
+        Ok(Injected::Yes)
     }
 }
 

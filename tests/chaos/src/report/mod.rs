@@ -10,7 +10,7 @@ use crate::history::{Event, Failover, FaultId, Line, Nanos, Run};
 
 /// A fault, from start to end.
 #[derive(Clone, Debug)]
-pub struct Strike {
+pub struct Injection {
     /// When the fault began.
     pub began: Nanos,
     /// When the damage was repaired; the end of the history if it never was.
@@ -33,7 +33,7 @@ pub struct Summary {
     /// Duration in nanoseconds.
     pub length: Nanos,
     /// Every fault, in order.
-    pub strikes: Vec<Strike>,
+    pub injections: Vec<Injection>,
     /// Every measured failover.
     pub failovers: Vec<Failover>,
     /// Requests to issuers.
@@ -73,8 +73,8 @@ impl Summary {
                     replicas,
                     ..
                 } => {
-                    open.insert(*fault, this.strikes.len());
-                    this.strikes.push(Strike {
+                    open.insert(*fault, this.injections.len());
+                    this.injections.push(Injection {
                         began: line.at,
                         ended: this.length,
                         family: family.clone(),
@@ -84,13 +84,13 @@ impl Summary {
                     });
                 }
                 Event::FaultBites { fault, evidence } => {
-                    if let Some(strike) = open.get(fault).map(|n| &mut this.strikes[*n]) {
-                        strike.evidence.get_or_insert(evidence.clone());
+                    if let Some(injection) = open.get(fault).map(|n| &mut this.injections[*n]) {
+                        injection.evidence.get_or_insert(evidence.clone());
                     }
                 }
                 Event::FaultEnds { fault } => {
                     if let Some(n) = open.remove(fault) {
-                        this.strikes[n].ended = line.at;
+                        this.injections[n].ended = line.at;
                     }
                 }
                 Event::Failover(failover) => this.failovers.push(failover.clone()),
@@ -120,22 +120,22 @@ impl Summary {
     /// Returns how often each kind of fault was injected.
     pub fn kinds(&self) -> BTreeMap<(&str, &str), u64> {
         let mut kinds = BTreeMap::new();
-        for strike in &self.strikes {
-            let kind = (strike.family.as_str(), strike.name.as_str());
+        for injection in &self.injections {
+            let kind = (injection.family.as_str(), injection.name.as_str());
             *kinds.entry(kind).or_default() += 1;
         }
         kinds
     }
 
-    fn struck(&self, part: &str) -> u64 {
-        let named = self.strikes.iter().filter(|s| s.name.contains(part));
+    fn injected(&self, part: &str) -> u64 {
+        let named = self.injections.iter().filter(|s| s.name.contains(part));
         named.count() as u64
     }
 
     /// Returns the row of this run for the table in `README.md`.
     pub fn row(&self, violations: &[Violation]) -> String {
         let network = self
-            .strikes
+            .injections
             .iter()
             .filter(|s| s.family == "network")
             .count();
@@ -145,8 +145,8 @@ impl Summary {
             self.run.replicas,
             self.run.seconds,
             self.mints,
-            self.struck("kill"),
-            self.struck("pause"),
+            self.injected("kill"),
+            self.injected("pause"),
             self.reads,
             worst(self.failovers.iter().map(|f| f.write_ms)),
             worst(self.failovers.iter().map(|f| f.mint_ms)),
@@ -234,16 +234,16 @@ impl Summary {
 
     fn timeline(&self, text: &mut String) {
         text.push_str("\ntimeline (seconds)\n");
-        for strike in &self.strikes {
+        for injection in &self.injections {
             let _ = writeln!(
                 text,
                 "{:>8.1} – {:<8.1} {}: {} {:?}{}",
-                seconds(strike.began),
-                seconds(strike.ended),
-                strike.family,
-                strike.name,
-                strike.replicas,
-                match &strike.evidence {
+                seconds(injection.began),
+                seconds(injection.ended),
+                injection.family,
+                injection.name,
+                injection.replicas,
+                match &injection.evidence {
                     Some(evidence) => format!(" · {evidence}"),
                     None => " · NO EFFECT SEEN".to_owned(),
                 }

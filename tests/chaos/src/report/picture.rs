@@ -41,7 +41,7 @@ pub fn draw(history: &[Line], summary: &Summary, violations: &[Violation]) -> St
     label(&mut svg, places + 1, "mints");
     label(&mut svg, places + 2, "reads");
     leaders(&mut svg, history, summary.length);
-    strikes(&mut svg, summary, places);
+    injections(&mut svg, summary, places);
     dots(&mut svg, history, places);
     for violation in violations {
         let at = LEFT + x(violation.at);
@@ -70,7 +70,7 @@ fn page(summary: &Summary, violations: &[Violation], svg: &str) -> String {
         replicas = summary.run.replicas,
         mints = summary.mints,
         reads = summary.reads,
-        faults = summary.strikes.len(),
+        faults = summary.injections.len(),
     )
 }
 
@@ -107,25 +107,32 @@ fn leaders(svg: &mut String, history: &[Line], length: Nanos) {
     close(svg, leadership, length);
 }
 
-fn strikes(svg: &mut String, summary: &Summary, places: usize) {
-    for strike in &summary.strikes {
-        let lanes = match strike.replicas.is_empty() {
+fn injections(svg: &mut String, summary: &Summary, places: usize) {
+    for injection in &summary.injections {
+        let lanes = match injection.replicas.is_empty() {
             true => vec![places],
-            false => strike.replicas.clone(),
+            false => injection.replicas.clone(),
         };
         let told = format!(
             "{}: {} · {}",
-            strike.family,
-            strike.name,
-            strike.evidence.as_deref().unwrap_or("no effect seen")
+            injection.family,
+            injection.name,
+            injection.evidence.as_deref().unwrap_or("no effect seen")
         );
-        let (row, colour) = match strike.family.as_str() {
+        let (row, colour) = match injection.family.as_str() {
             "process" => (0, "#e94"),
             "network" => (10, "#48c"),
             _ => (20, "#a6a"),
         };
         for lane in lanes {
-            bar(svg, lane, row, (strike.began, strike.ended), colour, &told);
+            bar(
+                svg,
+                lane,
+                row,
+                (injection.began, injection.ended),
+                colour,
+                &told,
+            );
         }
     }
 }

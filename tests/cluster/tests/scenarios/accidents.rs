@@ -63,26 +63,26 @@ async fn a_second_replica_is_tried_out_and_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_replica_is_dead_and_a_healthy_one_is_removed() {
+async fn one_replica_is_down_and_a_healthy_one_is_removed() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let mut others = cluster.others(leader);
-    let (dead, healthy) = (others.next().expect("one"), others.next().expect("two"));
+    let (failed, healthy) = (others.next().expect("one"), others.next().expect("two"));
     let id = async |n| cluster.status(n).await.expect("it answers").replica;
-    let (dead_id, healthy_id) = (id(dead).await, id(healthy).await);
-    cluster.kill(dead);
+    let (failed_id, healthy_id) = (id(failed).await, id(healthy).await);
+    cluster.kill(failed);
     tokio::time::sleep(Duration::from_secs(2)).await;
     let refused = remove(&cluster, healthy_id).await.expect_err("refused");
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-    let named = format!("replica {dead_id} does not answer");
+    let named = format!("replica {failed_id} does not answer");
     assert!(refused.message().contains(&named), "{refused:?}");
     write(&cluster, "still-there").await;
-    assert!(remove(&cluster, dead_id).await.expect("removed"));
+    assert!(remove(&cluster, failed_id).await.expect("removed"));
     write(&cluster, "without-it").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_replica_is_dead_and_another_one_comes_back_at_a_new_address() {
+async fn one_replica_is_down_and_another_one_comes_back_at_a_new_address() {
     let mut cluster = Cluster::start(Options::default()).await;
     let leader = cluster.leader().await;
     let moved = cluster.others(leader).next().expect("another one");

@@ -93,15 +93,15 @@ async fn keys_of_both_kinds_are_replaced_while_leaders_are_killed() {
     );
     let dir = tempfile::tempdir().expect("a directory");
     let peer = format!("--peers=127.0.0.1:{}", cluster.replica(1).peer_port);
-    let mut newcomer = Command::new(evermint());
-    newcomer
+    let mut joiner = Command::new(evermint());
+    joiner
         .args(["serve", "--insecure-loopback", &peer])
         .arg(format!("--kek-command=/bin/cat {}", former.display()))
         .arg(format!("--data-dir={}", dir.path().display()))
         .arg(format!("--api-listen=127.0.0.1:{}", free_port()))
         .arg("--admin-listen=127.0.0.1:0")
         .arg(format!("--peer-listen=127.0.0.1:{}", free_port()));
-    let told = refused(&mut newcomer);
+    let told = refused(&mut joiner);
     assert!(told.contains(&format!("uses KEK {}", next.1)), "{told}");
     assert!(told.contains("--kek-former-file"), "{told}");
 }

@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use evermint_cluster_tests::{
-    Admin, Cluster, Findings, Idp, Mints, Options, Refreshing, Sandboxes, Way, eventually, say,
-    unix_ms,
+    Admin, Cluster, Findings, Idp, Mints, Options, ReadMode, Refreshing, Sandboxes, eventually,
+    say, unix_ms,
 };
 use evermint_issuer::{End, Fault, Mode, Release};
 use evermint_proto::v1::providers_client::ProvidersClient;
@@ -99,8 +99,8 @@ async fn open_sandboxes(admin: &Admin, credentials: &[Refreshing]) -> Sandboxes 
     let mut readers = Vec::new();
     for n in 0..2 * READERS_EACH_WAY {
         let (name, way) = match n % READERS_EACH_WAY == n {
-            true => (format!("polling-{n}"), Way::Polling),
-            false => (format!("watching-{n}"), Way::Watching),
+            true => (format!("polling-{n}"), ReadMode::Polling),
+            false => (format!("watching-{n}"), ReadMode::Watching),
         };
         let providers: Vec<String> = credentials
             .iter()
@@ -320,7 +320,7 @@ async fn report(idp: &Idp, kills: &[Kill], findings: &[Findings]) {
     let mints = history.records().filter(|r| r.status == Some(200)).count();
     let requests = history.records().count();
     say(&format!("{mints} mints by {requests} requests"));
-    for way in [Way::Polling, Way::Watching] {
+    for way in [ReadMode::Polling, ReadMode::Watching] {
         let of_way = findings.iter().filter(|f| f.way == way);
         let answers: u64 = of_way.clone().map(|f| f.answers).sum();
         let detours: u64 = of_way.clone().map(|f| f.detours).sum();

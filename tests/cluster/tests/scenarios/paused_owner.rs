@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use evermint_cluster_tests::{
-    Cluster, Gate, Guest, Idp, Mints, Options, Refreshing, eventually, unix_ms,
+    Cluster, Idp, Mints, Options, ProxiedConnection, Refreshing, StallingProxy, eventually, unix_ms,
 };
 use evermint_issuer::{Client, Release, Rotation};
 use evermint_proto::v1::replay_policy::Kind;
@@ -83,14 +83,14 @@ async fn unchanged(cluster: &Cluster, credential: &Refreshing, before: &RefreshS
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_paused_before_it_could_send_sends_nothing_after_it_wakes() {
     let idp = forgiving_issuer().await;
-    let mut gate = Gate::before(idp.address()).await;
+    let mut proxy = StallingProxy::before(idp.address()).await;
     let mut cluster = Cluster::start(Options::default()).await;
-    let token_url = format!("{}/token", gate.url());
+    let token_url = format!("{}/token", proxy.url());
     let credential = minted_once(&cluster, &idp, Some(token_url)).await;
     let admin = cluster.admin().clone();
 
     // The owner has its ticket, and waits for its connection.
-    gate.shut().await;
+    proxy.shut().await;
     credential.rotate(&admin).await;
     let what = "a ticket";
     let ticket = credential
@@ -98,7 +98,10 @@ async fn an_owner_paused_before_it_could_send_sends_nothing_after_it_wakes() {
         .await;
     let owner = cluster.with_id(ticket.replica).await;
     eventually("the owner connects", BOUND, async || {
-        gate.is_knocked_at().then_some(()).ok_or("no".to_owned())
+        proxy
+            .has_pending_connection()
+            .then_some(())
+            .ok_or("no".to_owned())
     })
     .await;
     cluster.pause(owner);
@@ -111,38 +114,44 @@ async fn an_owner_paused_before_it_could_send_sends_nothing_after_it_wakes() {
         .await;
 
     // Now the kernel completes the connection, while another replica mints.
-    gate.open();
+    proxy.open();
     assert_eq!(credential.minted_after(&admin, 1).await, 2);
     let after = credential.settled(&admin).await;
-    let waits = |guest: &Guest| guest.sent == 0 && !guest.left;
+    let waits = |connection: &ProxiedConnection| connection.sent == 0 && !connection.left;
     eventually("the paused owner is connected", BOUND, async || {
-        let guests = gate.guests();
-        guests
+        let connections = proxy.connections();
+        connections
             .iter()
             .any(waits)
             .then_some(())
-            .ok_or(format!("{guests:?}"))
+            .ok_or(format!("{connections:?}"))
     })
     .await;
-    let sent = |gate: &Gate| gate.guests().iter().map(|guest| guest.sent).sum::<u64>();
-    let before = sent(&gate);
+    let sent = |proxy: &StallingProxy| {
+        proxy
+            .connections()
+            .iter()
+            .map(|connection| connection.sent)
+            .sum::<u64>()
+    };
+    let before = sent(&proxy);
     cluster.resume(owner);
     journal_is_empty(&cluster, owner).await;
     eventually("it closes the connection", BOUND, async || {
-        let guests = gate.guests();
-        (!guests.iter().any(waits))
+        let connections = proxy.connections();
+        (!connections.iter().any(waits))
             .then_some(())
-            .ok_or(format!("{guests:?}"))
+            .ok_or(format!("{connections:?}"))
     })
     .await;
     cluster.ready(BOUND).await;
 
     unchanged(&cluster, &credential, &after).await;
     assert_eq!(
-        sent(&gate),
+        sent(&proxy),
         before,
         "sent after it woke: {:?}",
-        gate.guests()
+        proxy.connections()
     );
     assert_eq!(idp.history().await.of(CLIENT).count(), 2);
     assert_eq!(idp.overlaps().await, []);
@@ -153,32 +162,35 @@ async fn an_owner_paused_before_it_could_send_sends_nothing_after_it_wakes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_owner_whose_ticket_no_leader_confirms_does_not_use_the_refresh_token() {
     let idp = forgiving_issuer().await;
-    let mut gate = Gate::before(idp.address()).await;
+    let mut proxy = StallingProxy::before(idp.address()).await;
     let mut cluster = Cluster::start(Options::default()).await;
-    let token_url = format!("{}/token", gate.url());
+    let token_url = format!("{}/token", proxy.url());
     let credential = minted_once(&cluster, &idp, Some(token_url)).await;
     let admin = cluster.admin().clone();
 
     // The owner has its ticket and waits for its connection, and the cluster loses its majority.
-    gate.shut().await;
+    proxy.shut().await;
     credential.rotate(&admin).await;
     let ticket = credential
         .until(&admin, "a ticket", BOUND, |status| status.ticket.clone())
         .await;
     let owner = cluster.with_id(ticket.replica).await;
     eventually("the owner connects", BOUND, async || {
-        gate.is_knocked_at().then_some(()).ok_or("no".to_owned())
+        proxy
+            .has_pending_connection()
+            .then_some(())
+            .ok_or("no".to_owned())
     })
     .await;
     let others: Vec<_> = cluster.others(owner).collect();
     for other in &others {
         cluster.kill(*other);
     }
-    gate.open();
+    proxy.open();
     eventually("the owner gives up", BOUND, async || {
-        let guests = gate.guests();
-        let last = guests.last().copied().unwrap_or_default();
-        last.left.then_some(()).ok_or(format!("{guests:?}"))
+        let connections = proxy.connections();
+        let last = connections.last().copied().unwrap_or_default();
+        last.left.then_some(()).ok_or(format!("{connections:?}"))
     })
     .await;
     assert_eq!(

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use evermint_cluster_tests::{Cluster, Idp, Mints, Options, Refreshing, Sandboxes, Way, say};
+use evermint_cluster_tests::{Cluster, Idp, Mints, Options, ReadMode, Refreshing, Sandboxes, say};
 use evermint_issuer::{Client, Rotation};
 use evermint_proto::v1::Verdict;
 use evermint_proto::v1::replay_policy::Kind;
@@ -51,7 +51,10 @@ async fn resize(kills: bool) {
     }
     let providers: Vec<String> = credentials.iter().map(|c| c.provider.clone()).collect();
     let mut readers = Vec::new();
-    for (name, way) in [("polling", Way::Polling), ("watching", Way::Watching)] {
+    for (name, way) in [
+        ("polling", ReadMode::Polling),
+        ("watching", ReadMode::Watching),
+    ] {
         let registered = Sandboxes::register(&admin, name, &providers).await;
         readers.push((name.to_owned(), way, registered));
     }

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use evermint_cluster_tests::{
-    Admin, Cluster, Idp, Mints, Options, Refreshing, Sandboxes, Way, eventually, say, unix_ms,
+    Admin, Cluster, Idp, Mints, Options, ReadMode, Refreshing, Sandboxes, eventually, say, unix_ms,
 };
 use evermint_proto::v1::UpdateProviderRequest;
 use evermint_proto::v1::providers_client::ProvidersClient;
@@ -126,7 +126,10 @@ async fn a_rolling_restart_fails_no_read_and_pauses_writes_for_less_time_than_a_
     }
     let providers: Vec<String> = credentials.iter().map(|c| c.provider.clone()).collect();
     let mut readers = Vec::new();
-    for (name, way) in [("polling", Way::Polling), ("watching", Way::Watching)] {
+    for (name, way) in [
+        ("polling", ReadMode::Polling),
+        ("watching", ReadMode::Watching),
+    ] {
         let registered = Sandboxes::register(&admin, name, &providers).await;
         readers.push((name.to_owned(), way, registered));
     }

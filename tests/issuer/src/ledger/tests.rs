@@ -54,7 +54,7 @@ fn reuse_kills_the_newest_refresh_token_and_every_access_token() {
     assert_eq!(newest.code, Code::InvalidGrant);
     assert!(
         !newest.reuse,
-        "the newest was not reused; its family is dead"
+        "the newest was not reused; its family is invalid"
     );
 }
 

@@ -101,7 +101,7 @@ async fn reuse_of_a_refresh_token_kills_its_whole_family_and_no_other() {
 }
 
 #[tokio::test]
-async fn two_refreshes_at_once_have_one_winner_whose_grant_is_dead() {
+async fn two_refreshes_at_once_have_one_winner_whose_grant_is_revoked() {
     let (issuer, seed) = issuer().await;
     let token = seed.refresh_token.expose();
     let (one, two) = tokio::join!(refresh(issuer.url(), token), refresh(issuer.url(), token));

@@ -31,7 +31,7 @@ the file stays as it is. SIGTERM and SIGINT end the command; the file stays.";
 /// Longest time that a replica waits for a change before it answers, also with HTTP/1.1.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Shortest time between two requests that give no newer token.
-const PAUSE: Duration = Duration::from_secs(1);
+const INTERVAL: Duration = Duration::from_secs(1);
 /// How long an older token is ignored after a newer one. A replica without contact to the others serves old tokens
 /// for `max_staleness`, 5 minutes by default. After that, an older generation means that the credential was deleted
 /// and registered again.
@@ -132,7 +132,7 @@ impl FileArgs {
                 Ok(_) => confirmed = Instant::now(),
                 Err(_) => {}
             }
-            sleep(PAUSE.saturating_sub(asked.elapsed())).await;
+            sleep(INTERVAL.saturating_sub(asked.elapsed())).await;
         }
     }
 

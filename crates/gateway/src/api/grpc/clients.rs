@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use evermint_core::client::{Client, ClientAuthMethod, ClientBinding, IdentityRule, limit};
+use evermint_core::client::{ClientAuthMethod, ClientBinding, IdentityRule, OAuthClient, limit};
 use evermint_core::id::{CredentialKey, Name};
 use evermint_core::network::IpNetwork;
 use evermint_core::state::State;
@@ -59,9 +59,9 @@ impl Clients for Services {
     ) -> Result<Response<v1::GetClientResponse>, Status> {
         let (call, request) = open(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let found = self
-            .operations
-            .get::<Client>(&call, &workspace, &name, request.consistent);
+        let found =
+            self.operations
+                .get::<OAuthClient>(&call, &workspace, &name, request.consistent);
         let (state, client) = found.await?;
         Ok(Response::new(v1::GetClientResponse {
             client: Some(encode(&state, &client, self.operations.replica.now())),
@@ -81,7 +81,7 @@ impl Clients for Services {
         let page = PageRequest::new(after, request.page_size);
         let list = self
             .operations
-            .list::<Client>(&call, workspace.as_ref(), page)?;
+            .list::<OAuthClient>(&call, workspace.as_ref(), page)?;
         let now = self.operations.replica.now();
         let clients = list.items.iter();
         Ok(Response::new(v1::ListClientsResponse {
@@ -237,7 +237,7 @@ pub(super) fn encode_identity(identity: &IdentityRule) -> v1::IdentityLogin {
     }
 }
 
-fn encode(state: &State, client: &Client, now: UnixMs) -> v1::Client {
+fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Client {
     let config = &client.config;
     let credential = |binding: &ClientBinding| {
         let provider = &state.providers.get(&binding.provider)?.name;

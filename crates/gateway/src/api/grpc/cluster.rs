@@ -131,7 +131,7 @@ fn encode_status(status: &ClusterStatus) -> v1::GetClusterStatusResponse {
             voter: raft.voters.contains(&member.id),
             session: peer.session.map(|s| s.to_string()).unwrap_or_default(),
             lag: peer.lag,
-            last_heard_ms: peer.last_heard.map(millis),
+            last_heard_ms: peer.last_contact.map(millis),
             shards: owned.get(&member.id).copied().unwrap_or_default(),
             erased_position: peer.erased.map(|position| position.0),
             clock_ahead_ms: peer.clock_ahead_ms,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::response;
 use crate::auth::caller::Caller;
-use crate::auth::policy::{self, AllowedCallers, Method, RoleScope};
+use crate::auth::policy::{self, AllowedCallers, MethodPolicy, RoleScope};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::live_tokens::{Known, LiveToken, TokenName};
@@ -23,9 +23,9 @@ use crate::transport::http::{Exchange, HttpServer};
 use crate::validate::RequestValidator;
 
 /// The policy for operators and sandboxes.
-const READ: Method = Method {
+const READ: MethodPolicy = MethodPolicy {
     path: "GET /v1/token",
-    who: AllowedCallers::SandboxOr(Role::Editor),
+    callers: AllowedCallers::SandboxOr(Role::Editor),
     scope: "sandbox:write",
     place: RoleScope::Workspace,
 };
@@ -59,7 +59,7 @@ pub(super) struct Parameters {
 
 /// A token in JSON.
 #[derive(Serialize)]
-struct Token<'a> {
+struct TokenBody<'a> {
     provider: &'a str,
     key: &'a str,
     value: &'a str,
@@ -169,7 +169,7 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
         let several = token.values.len() > 1;
         let values = token.values.iter().filter(|_| several);
         let values = values.filter_map(|(key, value)| Some((key.as_str(), value.expose_str()?)));
-        let body = Token {
+        let body = TokenBody {
             provider: token.provider.as_str(),
             key: token.key.as_str(),
             value: value.expose_str().ok_or_else(missing)?,

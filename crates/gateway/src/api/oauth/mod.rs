@@ -29,7 +29,7 @@ const REQUEST_MAX: usize = 32 * 1024;
 
 /// A successful answer ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
 #[derive(Serialize)]
-struct Answer<'a> {
+struct TokenResponse<'a> {
     access_token: &'a str,
     token_type: &'static str,
     /// The remaining lifetime in whole seconds, rounded down. A token without an end has none.
@@ -70,7 +70,7 @@ async fn answer(
 
 fn encode(token: &LiveToken, is_exchange: bool) -> Result<Response, Error> {
     let value = token.value().and_then(|value| value.expose_str());
-    let body = Answer {
+    let body = TokenResponse {
         access_token: value.ok_or_else(|| error::internal("the token is not a text"))?,
         token_type: "Bearer",
         expires_in: token.expiry.map(|(left, _)| left.as_secs()),

@@ -557,9 +557,9 @@ async fn a_slow_watcher_is_given_the_newest_bundle_and_no_queue() {
     }
     let bundle = next_bundle(&mut stream).await;
     assert_eq!(value(&bundle, "TOKEN").as_deref(), Ok("t50"));
-    let beat = next(&mut stream).await.unwrap();
-    assert_eq!(beat.bundle, None);
-    assert_eq!(beat.generation, bundle.generation);
+    let heartbeat = next(&mut stream).await.unwrap();
+    assert_eq!(heartbeat.bundle, None);
+    assert_eq!(heartbeat.generation, bundle.generation);
 }
 
 #[tokio::test(start_paused = true)]
@@ -592,9 +592,9 @@ async fn a_watcher_receives_a_heartbeat_when_nothing_changes() {
     next_bundle(&mut stream).await;
     for _ in 0..3 {
         let started = Instant::now();
-        let beat = next(&mut stream).await.unwrap();
-        assert_eq!(beat.bundle, None);
-        assert_eq!(beat.server_time_ms, bench.cluster.now().0);
+        let heartbeat = next(&mut stream).await.unwrap();
+        assert_eq!(heartbeat.bundle, None);
+        assert_eq!(heartbeat.server_time_ms, bench.cluster.now().0);
         let waited = started.elapsed();
         let expected = bench.services.operations.replica.limits.heartbeat;
         assert!(waited <= expected + Duration::from_millis(2), "{waited:?}");
@@ -661,7 +661,7 @@ async fn a_replica_that_is_cut_off_serves_up_to_its_bound_and_no_longer() {
     assert_eq!(value(&bench.bundle().await, "TOKEN").as_deref(), Ok("t1"));
     let status = loop {
         match next(&mut stream).await {
-            Ok(beat) => assert_eq!(beat.bundle, None),
+            Ok(heartbeat) => assert_eq!(heartbeat.bundle, None),
             Err(status) => break status,
         }
     };

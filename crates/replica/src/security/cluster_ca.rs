@@ -101,7 +101,7 @@ pub(super) fn request(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
 
 /// Returns a self-signed certificate, for a replica that has no other yet.
 pub(super) fn nobodys(key: &KeyPair) -> Result<CertificateDer<'static>, rcgen::Error> {
-    let certificate = params(SystemTime::now(), AUTHORITY, "evermint newcomer");
+    let certificate = params(SystemTime::now(), AUTHORITY, "evermint joining replica");
     Ok(certificate.self_signed(key)?.der().clone())
 }
 
@@ -122,7 +122,7 @@ mod tests {
 
     /// Any certificate request from the network, with a valid token.
     #[test]
-    fn fuzz_a_newcomer_is_certified_for_a_key_that_signed_its_request_or_refused() {
+    fn fuzz_a_joining_replica_is_certified_for_a_key_that_signed_its_request_or_refused() {
         let (certificate, key) = draw().unwrap();
         let signer = CaSigner::new(&certificate, &key).unwrap();
         let kinds = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519];

@@ -65,7 +65,7 @@ impl JoinIdentity {
                 let stored: StoredJoinKey = decode(&bytes).map_err(|_| damaged())?;
                 let ring = keyring.without_data_keys();
                 ring.load([(DATA_KEY, &stored.wrapped)]).map_err(sealing)?;
-                let key = ring.open(&Context::Newcomer { installation }, &stored.key);
+                let key = ring.open(&Context::JoinIdentity { installation }, &stored.key);
                 let key = key.map_err(sealing)?;
                 let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.expose()));
                 (key.map_err(|_| damaged())?, stored.admitted)
@@ -97,7 +97,7 @@ impl JoinIdentity {
         let key = Secret::new(self.key.serialize_der());
         let stored = StoredJoinKey {
             key: ring
-                .seal(&Context::Newcomer { installation }, &key)
+                .seal(&Context::JoinIdentity { installation }, &key)
                 .map_err(sealing)?,
             wrapped,
             admitted: self.admitted.clone(),

@@ -17,7 +17,7 @@ const SYN_SENT: &str = "02";
 
 /// The proxy; it is open at first.
 #[derive(Debug)]
-pub struct Gate {
+pub struct StallingProxy {
     address: SocketAddr,
     upstream: SocketAddr,
     listener: Arc<TcpListener>,
@@ -25,35 +25,35 @@ pub struct Gate {
     porter: Option<JoinSet<()>>,
     /// Connections that fill the listener's queue while it is shut.
     fillers: Vec<TcpStream>,
-    guests: Arc<Mutex<Vec<Guest>>>,
+    connections: Arc<Mutex<Vec<ProxiedConnection>>>,
 }
 
 /// An accepted connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Guest {
+pub struct ProxiedConnection {
     /// Number of bytes that the client sent.
     pub sent: u64,
     /// Whether the client has closed the connection.
     pub left: bool,
 }
 
-impl Gate {
+impl StallingProxy {
     /// Starts a proxy to `upstream`.
     pub async fn before(upstream: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let listener = listener.expect("a port on loopback");
         // Use the shortest possible queue: one connection waits, others hang.
         rustix::net::listen(&listener, 0).expect("a shorter queue");
-        let mut gate = Self {
+        let mut proxy = Self {
             address: listener.local_addr().expect("its address"),
             upstream,
             listener: Arc::new(listener),
             porter: None,
             fillers: Vec::new(),
-            guests: Arc::default(),
+            connections: Arc::default(),
         };
-        gate.open();
-        gate
+        proxy.open();
+        proxy
     }
 
     /// URL of the proxy.
@@ -62,8 +62,8 @@ impl Gate {
     }
 
     /// All accepted connections, in order.
-    pub fn guests(&self) -> Vec<Guest> {
-        lock(&self.guests).clone()
+    pub fn connections(&self) -> Vec<ProxiedConnection> {
+        lock(&self.connections).clone()
     }
 
     /// Closes every connection, and accepts no more. Returns when connecting hangs.
@@ -78,25 +78,25 @@ impl Gate {
     pub fn open(&mut self) {
         self.fillers.clear();
         let listener = Arc::clone(&self.listener);
-        let guests = Arc::clone(&self.guests);
+        let connections = Arc::clone(&self.connections);
         let upstream = self.upstream;
         let mut porter = JoinSet::new();
         porter.spawn(async move {
             let mut inside = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
                 let number = {
-                    let mut guests = lock(&guests);
-                    guests.push(Guest::default());
-                    guests.len() - 1
+                    let mut connections = lock(&connections);
+                    connections.push(ProxiedConnection::default());
+                    connections.len() - 1
                 };
-                inside.spawn(serve(stream, upstream, Arc::clone(&guests), number));
+                inside.spawn(serve(stream, upstream, Arc::clone(&connections), number));
             }
         });
         self.porter = Some(porter);
     }
 
     /// Whether a client is trying to connect and hangs.
-    pub fn is_knocked_at(&self) -> bool {
+    pub fn has_pending_connection(&self) -> bool {
         let sockets = std::fs::read_to_string("/proc/net/tcp").expect("the kernel's sockets");
         let port_suffix = format!(":{:04X}", self.address.port());
         sockets.lines().any(|line| {
@@ -111,12 +111,12 @@ impl Gate {
 
 /// Forwards the client's bytes and the responses.
 async fn serve(
-    guest: TcpStream,
+    connection: TcpStream,
     upstream: SocketAddr,
-    guests: Arc<Mutex<Vec<Guest>>>,
+    connections: Arc<Mutex<Vec<ProxiedConnection>>>,
     number: usize,
 ) {
-    let (mut from, mut to) = guest.into_split();
+    let (mut from, mut to) = connection.into_split();
     let Ok(upstream) = TcpStream::connect(upstream).await else {
         return;
     };
@@ -124,12 +124,12 @@ async fn serve(
     let asking = async {
         let mut bytes = vec![0; 16 << 10];
         while let Ok(n @ 1..) = from.read(&mut bytes).await {
-            lock(&guests)[number].sent += n as u64;
+            lock(&connections)[number].sent += n as u64;
             if questions.write_all(&bytes[..n]).await.is_err() {
                 break;
             }
         }
-        lock(&guests)[number].left = true;
+        lock(&connections)[number].left = true;
     };
     // Both directions end when either side closes the connection.
     tokio::select! {
@@ -138,8 +138,10 @@ async fn serve(
     }
 }
 
-fn lock(guests: &Mutex<Vec<Guest>>) -> std::sync::MutexGuard<'_, Vec<Guest>> {
-    guests.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock(
+    connections: &Mutex<Vec<ProxiedConnection>>,
+) -> std::sync::MutexGuard<'_, Vec<ProxiedConnection>> {
+    connections.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -150,10 +152,10 @@ mod tests {
     #[tokio::test]
     async fn a_shut_proxy_accepts_no_connection_until_it_is_opened() {
         let upstream = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        let mut gate = Gate::before(upstream.local_addr().unwrap()).await;
-        gate.shut().await;
-        let before = gate.guests().len();
-        let address = gate.address;
+        let mut proxy = StallingProxy::before(upstream.local_addr().unwrap()).await;
+        proxy.shut().await;
+        let before = proxy.connections().len();
+        let address = proxy.address;
         let visitor = tokio::spawn(async move {
             let mut stream = TcpStream::connect(address).await.unwrap();
             stream.write_all(b"hello").await.unwrap();
@@ -161,17 +163,20 @@ mod tests {
         });
         let bound = Duration::from_secs(20);
         eventually("a client connects", bound, async || {
-            gate.is_knocked_at().then_some(()).ok_or(String::new())
+            proxy
+                .has_pending_connection()
+                .then_some(())
+                .ok_or(String::new())
         })
         .await;
         assert!(!visitor.is_finished());
-        assert_eq!(gate.guests().len(), before);
-        gate.open();
+        assert_eq!(proxy.connections().len(), before);
+        proxy.open();
         let _stream = visitor.await.unwrap();
         eventually("the client's bytes arrive", bound, async || {
-            let guests = gate.guests();
-            let heard = guests.iter().any(|guest| guest.sent == 5);
-            heard.then_some(()).ok_or(format!("{guests:?}"))
+            let connections = proxy.connections();
+            let received = connections.iter().any(|connection| connection.sent == 5);
+            received.then_some(()).ok_or(format!("{connections:?}"))
         })
         .await;
     }
