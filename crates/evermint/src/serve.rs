@@ -52,13 +52,7 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
     tracing::warn!("{}", evermint_failpoint::MARK);
     let mut stop = Stop::new()?;
     settings.check()?;
-    if settings.memory_core_dumps {
-        tracing::warn!(
-            "INSECURE: core dumps are allowed: they hold every secret that is in memory"
-        );
-    } else {
-        memory::no_core_dumps()?;
-    }
+    memory::no_core_dumps()?;
     if settings.memory_lock {
         memory::lock()?;
     }
@@ -71,7 +65,6 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
     for endpoint_override in &settings.issuers_endpoint_overrides {
         tracing::warn!(%endpoint_override, "FOR TESTS: an issuer is replaced by a server on this host");
     }
-    let grace = settings.shutdown_grace;
     let data_dir = settings.data_dir.display().to_string();
     let starting = Box::pin(RunningReplica::start(settings));
     let mut replica = tokio::select! {
@@ -91,7 +84,7 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
     let failure = tokio::select! {
         failure = replica.failed() => Some(failure),
         signal = stop.wait() => {
-            tracing::info!(signal, %grace, "stopping; a second signal stops at once");
+            tracing::info!(signal, "stopping; a second signal stops at once");
             None
         }
     };

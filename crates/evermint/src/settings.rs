@@ -45,11 +45,17 @@ const NEEDS: [(&str, &str); 4] = [
     ("audit_required", "audit_export"),
 ];
 
-/// The sources of the key-encryption key, of which one is given.
-const KEK: [&str; 3] = ["kek_file", "kek_env", "kek_command"];
+/// Settings of which at most one is given.
+const EXCLUSIVE: [[&str; 2]; 2] = [
+    ["kek_file", "kek_command"],
+    ["kek_former_file", "kek_former_command"],
+];
 
-/// The sources of the previous key-encryption key, of which one can be given.
-const KEK_FORMER: [&str; 3] = ["kek_former_file", "kek_former_env", "kek_former_command"];
+/// The environment variable with the key-encryption key, if neither a file nor a command is given.
+pub const KEK_VARIABLE: &str = "EVERMINT_KEK";
+
+/// The environment variable with the previous key, if neither a file nor a command is given.
+pub const KEK_FORMER_VARIABLE: &str = "EVERMINT_KEK_FORMER";
 
 /// The default of `log_filter`.
 pub const LOG_FILTER: &str = "info,openraft=off,ractor=warn";
@@ -69,8 +75,7 @@ pub enum LogFormat {
 }
 
 /// Authentication between replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "kebab-case")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerTls {
     /// Mutual TLS by certificates that the cluster signs itself; replicas join by a token.
     BuiltIn,
@@ -146,6 +151,7 @@ settings! {
     #[arg(long, value_name = "FILE")]
     maybe admin_token_file: PathBuf = None;
     /// Allow plain text and calls without a token on loopback. For tests on a machine that nobody else uses.
+    /// Replicas with peer certificates or a join token file still use TLS with each other.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value insecure_loopback: bool = false;
     /// The same on other addresses. Only for tests of this project: release builds refuse it.
@@ -154,9 +160,6 @@ settings! {
     /// A replica without contact to a leader serves tokens for this time. It could serve revoked ones.
     #[arg(long, value_name = "TIME")]
     value max_staleness: Time = Time::secs(300);
-    /// Running mints may take this long to finish when the replica is stopped.
-    #[arg(long, value_name = "TIME")]
-    value shutdown_grace: Time = Time::secs(30);
     /// Leave the cluster when the replica is stopped. For a host that will not return.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value leave: bool = false;
@@ -222,10 +225,6 @@ settings! {
     /// Address at which other replicas reach this one. Needed if it listens on 0.0.0.0.
     #[arg(long, value_name = "HOST:PORT", help_heading = "Peers")]
     maybe peer_advertise: String = None;
-    /// Certificates between replicas: signed by the cluster (built-in), from files (files), or none (off). The
-    /// default is files if files are given, off with --insecure-loopback, and otherwise built-in.
-    #[arg(long, value_enum, value_name = "WAY", help_heading = "Peers")]
-    maybe peer_tls: PeerTls = None;
     /// Lifetime of certificates that the cluster signs. They are renewed after half of it.
     #[arg(long, value_name = "TIME", help_heading = "Peers")]
     value peer_tls_lifetime: Time = Time::secs(24 * 3_600);
@@ -246,21 +245,17 @@ settings! {
     #[arg(long, value_delimiter = ',', value_name = "HOST", help_heading = "Peers")]
     value peer_allow: Vec<String> = Vec::new();
 
-    /// File with the key-encryption key (`evermint keygen --out FILE`).
+    /// File with the key-encryption key (`evermint keygen --out FILE`). Without a file or a command, the key is read
+    /// from EVERMINT_KEK, in base64 or hex.
     #[arg(long, value_name = "FILE", help_heading = "Key-encryption key")]
     maybe kek_file: PathBuf = None;
-    /// Environment variable with the key instead, in base64 or hex.
-    #[arg(long, value_name = "NAME", help_heading = "Key-encryption key")]
-    maybe kek_env: String = None;
     /// Program and arguments that print the key instead, separated by spaces. It runs once, without a shell.
     #[arg(long, value_delimiter = ' ', value_name = "PROGRAM ARG…", help_heading = "Key-encryption key")]
     value kek_command: Vec<String> = Vec::new();
     /// File with the previous key-encryption key, until `evermint keys status` says that it is not needed any more.
+    /// Without a file or a command, it is read from EVERMINT_KEK_FORMER.
     #[arg(long, value_name = "FILE", help_heading = "Key-encryption key")]
     maybe kek_former_file: PathBuf = None;
-    /// Environment variable with the previous key instead.
-    #[arg(long, value_name = "NAME", help_heading = "Key-encryption key")]
-    maybe kek_former_env: String = None;
     /// Program and arguments that print the previous key instead.
     #[arg(long, value_delimiter = ' ', value_name = "PROGRAM ARG…", help_heading = "Key-encryption key")]
     value kek_former_command: Vec<String> = Vec::new();
@@ -271,33 +266,23 @@ settings! {
     /// Keep all memory of the process out of swap. Needs a process without a limit for locked memory.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Memory")]
     value memory_lock: bool = false;
-    /// Allow core dumps and debuggers. They contain all secrets in memory.
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Memory")]
-    value memory_core_dumps: bool = false;
 
-    /// Time between two heartbeats of the leader.
-    #[arg(long, value_name = "TIME", help_heading = "Raft")]
-    value raft_heartbeat: Time = Time::millis(100);
     /// A replica starts an election when the leader has been silent for a random time between this and twice this.
+    /// Heartbeats are sent every fifth of this time, and at most every 100ms.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_election: Time = Time::millis(500);
-    /// Silence after which the leader gives a replica's shards to others.
+    /// Silence after which the leader gives a replica's shards to others. A write may take 10/3 of this time,
+    /// and at least 5s.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_lost_after: Time = Time::secs(3);
     /// A new replica gets a vote after this time without problems. A voter that is silent for this time and
     /// raft_lost_after loses its vote to a standby.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_stable_after: Time = Time::secs(10);
-    /// Longest time for a write.
-    #[arg(long, value_name = "TIME", help_heading = "Raft")]
-    value raft_propose: Time = Time::secs(10);
 
     /// Largest size of the log in KiB. When it is larger, a snapshot replaces its older half.
     #[arg(long, value_name = "KIB", help_heading = "Store")]
     value store_log_kib: u64 = 65_536;
-    /// Memory for the cache of the store, in MiB.
-    #[arg(long, value_name = "MIB", help_heading = "Store")]
-    value store_cache_mib: u64 = 64;
 
     /// Directory for scheduled backups of this replica. It must exist. Without it, there are none.
     #[arg(long, value_name = "DIR", help_heading = "Backups")]
@@ -360,24 +345,15 @@ settings! {
     #[arg(skip)]
     value exec_commands: BTreeMap<String, CommandLine> = BTreeMap::new();
 
-    /// Connections of all clients.
+    /// Connections of all clients. One address may have an eighth of them, and at least 1024.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_connections: usize = 8_192;
-    /// Connections of one address; for IPv6, of one /64 network.
-    #[arg(long, value_name = "N", help_heading = "Limits")]
-    value limit_connections_per_peer: usize = 1_024;
     /// Calls of one sandbox or operator per second, on average. Twice as many are accepted at once.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_calls_per_second: u32 = 1_000;
-    /// Providers of a workspace.
-    #[arg(long, value_name = "N", help_heading = "Limits")]
-    value limit_providers: usize = 20_000;
-    /// Credentials of a workspace.
+    /// Credentials of a workspace. It may have as many sandboxes, and a fifth as many providers.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_credentials: usize = 100_000;
-    /// Sandboxes of a workspace.
-    #[arg(long, value_name = "N", help_heading = "Limits")]
-    value limit_sandboxes: usize = 100_000;
 
     /// Format of log lines on standard error.
     #[arg(long, value_enum, value_name = "FORMAT", help_heading = "Log")]
@@ -433,31 +409,22 @@ impl Settings {
                 return Err(usage(format!("{name} needs {needed}")));
             }
         }
-        for names in [KEK, KEK_FORMER] {
+        for names in EXCLUSIVE {
             if names.into_iter().filter(is_given).count() > 1 {
                 let names = names.join(", ");
                 return Err(usage(format!("{names} exclude each other: give one")));
             }
         }
-        if !KEK.iter().any(is_given) {
+        if self.kek_file.is_none()
+            && self.kek_command.is_empty()
+            && std::env::var_os(KEK_VARIABLE).is_none()
+        {
             return Err(advised(
-                "no key-encryption key: none of --kek-file, --kek-env and --kek-command is given",
+                "no key-encryption key: none of --kek-file, --kek-command and EVERMINT_KEK is given",
                 "`evermint keygen --out kek`, then `--kek-file kek`, on every replica the same",
             ));
         }
-        match (self.peer_tls(), self.peer_tls_ca.is_some()) {
-            (PeerTls::Files, false) => {
-                return Err(usage(
-                    "peer_tls is files: give peer_tls_ca, peer_tls_cert and peer_tls_key",
-                ));
-            }
-            (PeerTls::BuiltIn | PeerTls::Off, true) => {
-                return Err(usage(
-                    "peer_tls_ca, peer_tls_cert and peer_tls_key are for peer_tls = \"files\"",
-                ));
-            }
-            (PeerTls::Files, true) | (PeerTls::BuiltIn | PeerTls::Off, false) => {}
-        }
+
         for (name, listen, advertise) in [
             ("api", self.api_listen, &self.api_advertise),
             ("peer", self.peer_listen, &self.peer_advertise),
@@ -496,13 +463,14 @@ impl Settings {
 
     /// Authentication between replicas.
     pub fn peer_tls(&self) -> PeerTls {
-        let by_files = self.peer_tls_ca.is_some().then_some(PeerTls::Files);
         let insecure = self.insecure_loopback || self.insecure_network;
-        let off = insecure.then_some(PeerTls::Off);
-        self.peer_tls
-            .or(by_files)
-            .or(off)
-            .unwrap_or(PeerTls::BuiltIn)
+        if self.peer_tls_ca.is_some() {
+            PeerTls::Files
+        } else if insecure && self.join_token_file.is_none() {
+            PeerTls::Off
+        } else {
+            PeerTls::BuiltIn
+        }
     }
 
     /// The unsafe properties of the addresses for clients and replicas.
@@ -544,7 +512,7 @@ impl Settings {
         }
         Err(advised(
             format!("not safe: {}", found.join("; ")),
-            "--api-tls-cert and --api-tls-key, --admin-token-file, and no --peer-tls off (docs/transport.md shows how); to try things out on this machine alone, --insecure-loopback",
+            "--api-tls-cert and --api-tls-key, and --admin-token-file (docs/transport.md shows how); to try things out on this machine alone, --insecure-loopback",
         ))
     }
 }

@@ -43,6 +43,9 @@ use backups::BackupSchedule;
 use keys::KeyRotator;
 use port::{ActorResponses, Control, MinterWeb, Policy, keep_status, raft_status};
 
+/// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait longer.
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
+
 /// The directory of the mint journal, beside the store.
 const JOURNAL: &str = "journal";
 /// The directory of unreadable issuer responses.
@@ -183,7 +186,6 @@ impl RunningReplica {
                 responses: Arc::clone(&responses),
             },
             ready,
-            settings.shutdown_grace.get(),
             stop.clone(),
             kill.clone(),
         );
@@ -265,7 +267,7 @@ impl RunningReplica {
     }
 
     /// Stops in good order: refuses new calls, assigns shards to others, waits for running mints within the
-    /// configured grace period, then stops consensus. Leaves the cluster before that if the settings say so.
+    /// grace period, then stops consensus. Leaves the cluster before that if the settings say so.
     /// Returns whether all mints ended.
     pub async fn shutdown(mut self) -> bool {
         self.stop.cancel();
@@ -330,7 +332,7 @@ fn explain(error: evermint_replica::Error, settings: &Settings) -> anyhow::Error
         }
         Error::Removed => format!("move {dir} away: the replica then joins as a new one"),
         Error::WrongKek { lacking, .. } => format!(
-            "give this replica KEK {}: copy the key of another replica, or while it is being replaced give that one as --kek-former-file, -env or -command",
+            "give this replica KEK {}: copy the key of another replica, or while it is being replaced give that one as --kek-former-file, --kek-former-command or EVERMINT_KEK_FORMER",
             lacking.join(" and ")
         ),
         Error::Config(_) => return usage(error.to_string()),
@@ -356,7 +358,6 @@ fn explain(error: evermint_replica::Error, settings: &Settings) -> anyhow::Error
 async fn run_actors(
     config: evermint_actors::Config,
     mut ready: watch::Receiver<bool>,
-    grace: Duration,
     stop: CancellationToken,
     kill: CancellationToken,
 ) -> Result<bool> {
@@ -370,12 +371,14 @@ async fn run_actors(
         stop.cancelled().await;
         return Ok(true);
     }
+    let view = Arc::clone(&config.view);
     let tree = evermint_actors::Tree::start(config).await?;
     stop.cancelled().await;
     let grace = if kill.is_cancelled() {
         Duration::ZERO
     } else {
-        grace
+        // No mint lasts longer than its ticket.
+        SHUTDOWN_GRACE.min(Duration::from_millis(view.state().settings().ticket_ttl_ms))
     };
     Ok(tree.shutdown(grace).await)
 }

@@ -62,9 +62,7 @@ fn commented_settings_of_the_example_file_are_valid() {
         })
         .collect();
     let settings = Settings::from_toml(&all).unwrap();
-    assert_eq!(settings.kek_env.as_deref(), Some("EVERMINT_KEK"));
-    let text = settings.check().unwrap_err().to_string();
-    assert!(text.contains("exclude each other"), "{text}");
+    assert_eq!(settings.kek_file, Some("/etc/evermint/kek".into()));
 }
 
 #[test]
@@ -88,7 +86,7 @@ fn an_unknown_setting_is_refused_by_its_name() {
         ("[api]\nlisen = \"x\"", "lisen in [api]"),
         ("[apis]\nlisten = \"x\"", "section [apis]"),
         ("[api]\nlisten = \"nowhere\"", "api_listen"),
-        ("shutdown_grace = \"5\"", "shutdown_grace"),
+        ("max_staleness = \"5\"", "max_staleness"),
         ("leave = \"yes\"", "leave"),
         ("data_dir = ", "1"),
         ("[cluster]\nticket_tl = \"1m\"", "a changed setting"),
@@ -101,7 +99,7 @@ fn an_unknown_setting_is_refused_by_its_name() {
 }
 
 fn check(text: &str) -> Result<(), String> {
-    let text = format!("{text}\n[kek]\nenv = \"K\"\n");
+    let text = format!("{text}\n[kek]\nfile = \"K\"\n");
     let checked = Settings::from_toml(&text).expect("it parses").check();
     checked.map_err(|error| format!("{error:#}"))
 }
@@ -114,7 +112,6 @@ const LOOPBACK: &str = "insecure_loopback = true\n";
 fn plain_text_and_calls_without_a_token_are_for_loopback_and_only_if_asked_for() {
     let api = "api_listen = \"192.0.2.1:7443\"\n";
     let peer = "peer_listen = \"192.0.2.1:7444\"\n";
-    let off = "peer_tls = \"off\"\n";
     let network: &[&str] = match TEST_BUILD {
         true => &[],
         false => &["has no TLS", "asks for no token", "no mutual TLS"],
@@ -124,7 +121,6 @@ fn plain_text_and_calls_without_a_token_are_for_loopback_and_only_if_asked_for()
         (vec![TLS], &["asks for no token"]),
         (vec![TOKEN], &["has no TLS"]),
         (vec![TLS, TOKEN], &[]),
-        (vec![TLS, TOKEN, off], &["no mutual TLS"]),
         (vec![TLS, TOKEN, api, peer], &[]),
         (vec![LOOPBACK], &[]),
         (vec![LOOPBACK, TLS, TOKEN], &[]),
@@ -134,7 +130,7 @@ fn plain_text_and_calls_without_a_token_are_for_loopback_and_only_if_asked_for()
         ),
         (vec![LOOPBACK, api, TLS, TOKEN], &[]),
         (vec![LOOPBACK, peer], &["192.0.2.1:7444 has no mutual TLS"]),
-        (vec![LOOPBACK, peer, "peer_tls = \"built-in\"\n"], &[]),
+        (vec![LOOPBACK, peer, "join_token_file = \"j\"\n"], &[]),
         // Only in test builds.
         (vec!["insecure_network = true\n", api, peer], network),
     ] {
@@ -153,12 +149,7 @@ fn settings_that_do_not_go_together_are_refused() {
     for (extra, wrong) in [
         ("api_tls_cert = \"c\"", "belong together"),
         ("peer_tls_ca = \"c\"", "belong together"),
-        ("peer_tls = \"files\"", "peer_tls is files"),
-        (
-            &format!("{files}peer_tls = \"built-in\""),
-            "are for peer_tls",
-        ),
-        (&format!("{files}peer_tls = \"off\""), "are for peer_tls"),
+        ("kek_command = [\"c\"]", "exclude each other"),
         ("api_listen = \"0.0.0.0:1\"", "api_advertise"),
         ("peer_listen = \"[::]:1\"", "peer_advertise"),
     ] {

@@ -199,7 +199,7 @@ impl Config {
             ),
             (
                 "lost_after",
-                "must be at least three status intervals (six heartbeats)",
+                "must be at least six heartbeats: 600 ms, and 1.2 times the election timeout",
                 t.lost_after >= t.status_interval * 3,
             ),
             (

@@ -86,7 +86,6 @@ bootstrap_expect = {expect}
 peers = [{peers}]
 insecure_network = true
 max_staleness = {max_staleness}
-shutdown_grace = "3s"
 
 [api]
 listen = "{api}"
@@ -102,15 +101,12 @@ listen = "127.0.0.1:0"
 file = "{kek}"
 
 [raft]
-heartbeat = "100ms"
 election = "500ms"
 lost_after = "2s"
 stable_after = "1s"
-propose = "5s"
 
 [store]
 log_kib = 512
-cache_mib = 16
 
 [cluster]
 shards = 64

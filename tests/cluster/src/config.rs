@@ -154,7 +154,7 @@ pub(crate) fn write(
     let (peer_tls, join) = match options.certificates {
         None => (String::new(), String::new()),
         Some(lifetime) => (
-            format!("tls = \"built-in\"\ntls_lifetime = {}", millis(lifetime)),
+            format!("tls_lifetime = {}", millis(lifetime)),
             format!("join_token_file = \"{}\"", replica.join_token.display()),
         ),
     };
@@ -170,7 +170,6 @@ pub(crate) fn write(
 {join}
 insecure_loopback = true
 max_staleness = {max_staleness}
-shutdown_grace = "3s"
 leave = {leave}
 
 [api]
@@ -191,11 +190,9 @@ file = "{kek}"
 {elections}
 lost_after = "1s"
 stable_after = "500ms"
-propose = "5s"
 
 [store]
 log_kib = {log_kib}
-cache_mib = 16
 
 [cluster]
 shards = 64

@@ -166,7 +166,6 @@ fn settings() -> Settings {
     Settings {
         insecure_loopback: true,
         issuers_allow_loopback: true,
-        raft_heartbeat: Time::millis(100),
         raft_election: Time::millis(300),
         raft_lost_after: Time::millis(1_000),
         raft_stable_after: Time::secs(3),
@@ -180,7 +179,6 @@ fn settings() -> Settings {
             default_lifetime_ms: 60_000,
             ..ClusterSettings::default()
         },
-        shutdown_grace: Time::secs(5),
         ..Settings::default()
     }
 }

@@ -11,6 +11,7 @@ use evermint_core::secret::DataKeyId;
 use evermint_gateway::{
     AdminToken, Bounds, ClientCertificates, LocalApi, Oidc, ReadLimits, TlsFiles,
 };
+use evermint_replica::RaftTiming;
 use evermint_seal::Keyring;
 
 use crate::admin::OpenId;
@@ -23,6 +24,13 @@ use crate::value::read_file;
 const OIDC_LEEWAY: Duration = Duration::from_secs(30);
 /// Time between two downloads of the provider's keys.
 const OIDC_KEYS_TTL: Duration = Duration::from_secs(3_600);
+
+/// Shortest heartbeat interval. A response has to arrive within it, also from a busy host.
+const HEARTBEAT_MIN: Duration = Duration::from_millis(100);
+/// Shortest deadline of a write: a follower may take this long to store an entry.
+const PROPOSE_MIN: Duration = Duration::from_secs(5);
+/// Smallest limit for the connections of one address, which the sandboxes of a host share.
+const CONNECTIONS_PER_PEER_MIN: usize = 1_024;
 
 /// The id of a cluster's first data key.
 const FIRST_DATA_KEY: DataKeyId = DataKeyId(1);
@@ -88,21 +96,26 @@ pub(super) fn node(
         )),
         PeerTls::Files => files(settings).map(evermint_replica::Tls::Files),
     };
-    let heartbeat = settings.raft_heartbeat.get();
+    config.timing = timing(settings);
+    config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
+    Ok(config)
+}
+
+fn timing(settings: &Settings) -> RaftTiming {
     let election = settings.raft_election.get();
-    config.timing = evermint_replica::RaftTiming {
+    let lost_after = settings.raft_lost_after.get();
+    let heartbeat = (election / 5).max(HEARTBEAT_MIN);
+    RaftTiming {
         heartbeat,
         election_timeout_min: election,
         election_timeout_max: election * 2,
         status_interval: heartbeat * 2,
-        lost_after: settings.raft_lost_after.get(),
+        lost_after,
         stable_after: settings.raft_stable_after.get(),
-        propose: settings.raft_propose.get(),
-        ..evermint_replica::RaftTiming::default()
-    };
-    config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
-    config.cache_bytes = settings.store_cache_mib.saturating_mul(1 << 20);
-    Ok(config)
+        // A write outlasts the loss of a replica, and two elections.
+        propose: (lost_after * 10 / 3).max(election * 4).max(PROPOSE_MIN),
+        ..RaftTiming::default()
+    }
 }
 
 fn files(settings: &Settings) -> Option<evermint_replica::PeerTlsFiles> {
@@ -171,12 +184,12 @@ pub(super) fn gateway(
 fn bounds(settings: &Settings) -> Bounds {
     Bounds {
         connections: settings.limit_connections,
-        connections_per_peer: settings.limit_connections_per_peer,
+        connections_per_peer: (settings.limit_connections / 8).max(CONNECTIONS_PER_PEER_MIN),
         calls_per_second: settings.limit_calls_per_second,
         calls_burst: settings.limit_calls_per_second.saturating_mul(2),
-        providers: settings.limit_providers,
+        providers: settings.limit_credentials.div_ceil(5),
         credentials: settings.limit_credentials,
-        sandboxes: settings.limit_sandboxes,
+        sandboxes: settings.limit_credentials,
         ..Bounds::default()
     }
 }
@@ -206,6 +219,11 @@ pub(super) fn openid(settings: &Settings, web: &Arc<evermint_minter::WebClient>)
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_settings_default_to_the_replicas_timing() {
+        assert_eq!(timing(&Settings::default()), RaftTiming::default());
+    }
 
     #[test]
     fn the_settings_default_to_the_gateways_bounds() {

@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::exit::advised;
-use crate::settings::Settings;
+use crate::settings::{KEK_FORMER_VARIABLE, KEK_VARIABLE, Settings};
 
 /// How often the leader checks whether keys have to be rotated.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -61,18 +61,17 @@ fn read(settings: &Settings) -> Result<Keyring> {
         true => FileAccess::Any,
         false => FileAccess::OwnerOnly,
     };
-    let from = |file: &Option<PathBuf>, env: &Option<String>, command: &[String]| match (file, env)
-    {
-        (Some(path), _) => from_file(path, access).map(Some),
-        (None, Some(variable)) => Ok(Some(Kek::from_env(variable)?)),
-        (None, None) if command.is_empty() => Ok(None),
-        (None, None) => Ok(Some(Kek::from_command(command, COMMAND_TIME)?)),
+    let from = |file: &Option<PathBuf>, command: &[String], variable: &str| match file {
+        Some(path) => from_file(path, access).map(Some),
+        None if !command.is_empty() => Ok(Some(Kek::from_command(command, COMMAND_TIME)?)),
+        None if std::env::var_os(variable).is_some() => Ok(Some(Kek::from_env(variable)?)),
+        None => Ok(None),
     };
-    let kek = from(&settings.kek_file, &settings.kek_env, &settings.kek_command)?;
+    let kek = from(&settings.kek_file, &settings.kek_command, KEK_VARIABLE)?;
     let former = from(
         &settings.kek_former_file,
-        &settings.kek_former_env,
         &settings.kek_former_command,
+        KEK_FORMER_VARIABLE,
     )?;
     let kek = kek.ok_or_else(|| anyhow!("no key-encryption key is given"))?;
     let keyring = Keyring::new(kek);

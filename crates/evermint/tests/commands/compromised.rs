@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use evermint::settings::{PeerTls, Settings};
+use evermint::settings::Settings;
 use evermint::wire::RunningReplica;
 use evermint_core::keys;
 use evermint_core::port::StateView as _;
@@ -73,7 +73,6 @@ impl Cluster {
             api_listen: api,
             peer_listen: peer,
             admin_listen: (Ipv4Addr::LOCALHOST, 0).into(),
-            peer_tls: Some(PeerTls::BuiltIn),
             insecure_loopback: true,
             raft_stable_after: "300ms".parse().unwrap(),
             ..Settings::default()

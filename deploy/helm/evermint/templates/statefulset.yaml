@@ -22,7 +22,7 @@ spec:
       serviceAccountName: {{ $name }}
       # Variables of a service named "evermint" would look like settings.
       enableServiceLinks: false
-      # Running mints have 30 seconds to finish (shutdown_grace).
+      # Running mints have 30 seconds to finish.
       terminationGracePeriodSeconds: 45
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
