@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_clock::SystemClock;
 use evermint_core::id::{Name, Workspace};
 use evermint_core::port::Clock;
 use evermint_core::secret::Secret;
@@ -19,7 +20,6 @@ use tonic::transport::Certificate;
 
 use crate::cache::NewestBundle;
 use crate::client::Client;
-use crate::clock::SystemClock;
 use crate::connections::{Connections, check_ca};
 use crate::driver::Driver;
 use crate::endpoints::{Backoff, Endpoints};

@@ -83,7 +83,6 @@
 mod builder;
 mod cache;
 mod client;
-mod clock;
 mod connections;
 mod content;
 mod driver;
@@ -108,9 +107,9 @@ mod url;
 
 pub use builder::Builder;
 pub use client::{Changes, Client};
-pub use clock::SystemClock;
 pub use content::Unavailable;
 pub use error::{Error, PermanentError};
+pub use evermint_clock::SystemClock;
 pub use evermint_core::environment::Variable;
 pub use evermint_core::profile::{Auth, binding::Binding};
 pub use evermint_proto::v1::{PlainVariable, Problem};

@@ -3,35 +3,10 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+pub use evermint_clock::SystemClock;
 use evermint_core::port::Clock;
-use evermint_core::time::{Clocks, MonoMs, UnixMs};
+use evermint_core::time::{MonoMs, UnixMs};
 use evermint_protocol::clock::ClusterClock;
-use rustix::time::{ClockId, Timespec, clock_gettime};
-
-/// The clocks of the operating system.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct SystemClock;
-
-impl Clock for SystemClock {
-    fn read(&self) -> Clocks {
-        Clocks {
-            mono: MonoMs(millis(clock_gettime(ClockId::Monotonic))),
-            boot: MonoMs(millis(clock_gettime(ClockId::Boottime))),
-            wall: UnixMs(millis(clock_gettime(ClockId::Realtime))),
-        }
-    }
-
-    fn boot(&self) -> MonoMs {
-        MonoMs(millis(clock_gettime(ClockId::Boottime)))
-    }
-}
-
-/// Returns whole milliseconds; 0 for a time before the start of the clock.
-fn millis(time: Timespec) -> u64 {
-    let secs = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
-    secs.saturating_mul(1_000).saturating_add(nanos / 1_000_000)
-}
 
 /// The cluster clock of this process. Clones share it.
 #[derive(Clone)]
@@ -98,6 +73,8 @@ impl Timekeeper {
 
 #[cfg(test)]
 mod tests {
+    use evermint_core::time::Clocks;
+
     use super::*;
 
     /// A machine that was suspended for an hour, during which its monotonic clock stopped.

@@ -104,10 +104,12 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
     assert!(ours("evermint-failpoint").is_empty());
     assert_eq!(ours("evermint-seal"), ["evermint-core"]);
     assert_eq!(ours("evermint-profiles"), ["evermint-core"]);
+    assert_eq!(ours("evermint-clock"), ["evermint-core"]);
     assert!(ours("evermint-tls").is_empty());
     assert_eq!(
         ours("evermint-client"),
         [
+            "evermint-clock",
             "evermint-core",
             "evermint-metrics",
             "evermint-proto",

@@ -6,11 +6,10 @@ use evermint_core::port::Clock;
 use evermint_core::time::{Clocks, MonoMs, UnixMs, millis};
 use rustix::time::{ClockId, clock_gettime};
 
-/// Reads the system's clocks. The client uses `boot` only: it continues while the machine is
-/// suspended, and nobody can set it.
+/// Reads the system's clocks. `boot` continues while the machine is suspended, and nobody can set it.
 ///
-/// No clock of the machine shows that a hypervisor paused it or restored it from an image. The
-/// client learns the missing time from the next message of the cluster.
+/// No clock of the machine shows that a hypervisor paused it or restored it from an image. A
+/// process learns the missing time from the next message of the cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SystemClock;
 
@@ -24,9 +23,13 @@ impl Clock for SystemClock {
     fn read(&self) -> Clocks {
         Clocks {
             mono: MonoMs(read(ClockId::Monotonic)),
-            boot: MonoMs(read(BOOT)),
+            boot: self.boot(),
             wall: UnixMs(read(ClockId::Realtime)),
         }
+    }
+
+    fn boot(&self) -> MonoMs {
+        MonoMs(read(BOOT))
     }
 }
 
