@@ -106,6 +106,20 @@ pub struct Minted {
     pub scopes: Option<Vec<String>>,
 }
 
+impl Minted {
+    /// A token without other outputs, new material or scopes.
+    pub fn new(token: Secret, lifetime: Option<Duration>) -> Self {
+        Self {
+            token,
+            extra_outputs: BTreeMap::new(),
+            lifetime,
+            new_material: BTreeMap::new(),
+            material_lifetimes: BTreeMap::new(),
+            scopes: None,
+        }
+    }
+}
+
 /// The result of a mint, sealed for the journal and the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SealedMint {

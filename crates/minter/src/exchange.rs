@@ -116,10 +116,13 @@ pub(crate) async fn exchange(
             return Err(failure);
         }
     };
-    for scope in tokens.scopes.iter_mut().flatten() {
+    for scope in tokens.minted.scopes.iter_mut().flatten() {
         *scope = redactor.clean(scope);
     }
-    tokens.by_other_client = is_other;
+    if is_other {
+        let in_use = client::in_use(&setup.material);
+        tokens.minted.new_material.extend([in_use]);
+    }
     Ok(tokens)
 }
 

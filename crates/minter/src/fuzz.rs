@@ -55,7 +55,7 @@ fn fuzz_an_answer_gives_a_token_or_a_failure_that_repeats_no_secret() {
         };
         for wanted in [ACCESS_TOKEN, ID_TOKEN] {
             if let Ok(tokens) = response::read(&answer, wanted) {
-                assert!(!tokens.token.is_empty());
+                assert!(!tokens.minted.token.is_empty());
                 let refresh = tokens.refresh_lifetime;
                 assert!(refresh.is_none_or(|lifetime| !lifetime.is_zero()));
             }

@@ -167,9 +167,7 @@ pub(crate) async fn exchange_code(
         },
         _ => failure,
     })?;
-    let mut material: BTreeMap<_, _> = client::in_use(&setup.material, &tokens)
-        .into_iter()
-        .collect();
+    let mut material = tokens.minted.new_material;
     let refresh_token = tokens.refresh_token.ok_or_else(|| Failure {
         class: FailureClass::GrantRefused,
         cause: LoginError::NoRefreshToken.to_string(),
@@ -275,7 +273,7 @@ impl HttpMinter {
             ..request.map_err(failed)?
         };
         let tokens = exchange(&setup, &deadline, request).await;
-        Ok(tokens.map_err(failed)?.token)
+        Ok(tokens.map_err(failed)?.minted.token)
     }
 
     /// Starts a login on another device. `config` has the token endpoint, the scopes of the login and the client.

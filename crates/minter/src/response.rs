@@ -2,7 +2,6 @@
 //! ([RFC 6749 §5.1](https://www.rfc-editor.org/rfc/rfc6749#section-5.1)).
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use evermint_core::mint::Minted;
@@ -45,45 +44,26 @@ impl From<&'static str> for Places {
 /// A response with a token.
 #[derive(Debug)]
 pub(crate) struct Tokens {
-    pub(crate) token: Secret,
-    /// The lifetime from before the request was sent, if the response or the token contains it.
-    pub(crate) lifetime: Option<Duration>,
+    pub(crate) minted: Minted,
     /// A new refresh token. Without one, the old one stays valid
     /// ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)).
     pub(crate) refresh_token: Option<Secret>,
     /// The lifetime of the current refresh token, if the issuer sent it.
     pub(crate) refresh_lifetime: Option<Duration>,
-    /// Whether the second client secret was used.
-    pub(crate) by_other_client: bool,
-    /// The granted scopes in the issuer's spelling.
-    pub(crate) scopes: Option<Vec<String>>,
 }
 
 impl Tokens {
-    /// The token and its lifetime, without new material.
-    pub(crate) fn minted(self) -> Minted {
-        Minted {
-            token: self.token,
-            extra_outputs: BTreeMap::new(),
-            lifetime: self.lifetime,
-            new_material: BTreeMap::new(),
-            material_lifetimes: BTreeMap::new(),
-            scopes: self.scopes,
-        }
-    }
-
     /// The token, and the refresh token as new material `name` if it differs from `old`.
     pub(crate) fn renewing(mut self, name: &str, old: &Secret) -> Minted {
-        let new = self.refresh_token.take();
-        let rotated = new.filter(|new| new.expose() != old.expose());
-        let lifetime = self.refresh_lifetime;
-        let mut minted = self.minted();
-        minted.material_lifetimes = lifetime.map(|l| (name.to_owned(), l)).into_iter().collect();
-        minted.new_material = rotated
-            .map(|new| (name.to_owned(), new))
-            .into_iter()
-            .collect();
-        minted
+        if let Some(new) = self
+            .refresh_token
+            .filter(|new| new.expose() != old.expose())
+        {
+            self.minted.new_material.insert(name.to_owned(), new);
+        }
+        let lifetime = self.refresh_lifetime.map(|time| (name.to_owned(), time));
+        self.minted.material_lifetimes.extend(lifetime);
+        self.minted
     }
 }
 
@@ -273,16 +253,16 @@ pub(crate) fn read(
     let usual = (!is_id_token).then(|| earliest(&found.expiries)).flatten();
     let by_token = lifetime::of_jwt(token.expose_str().unwrap_or(""), answer.date());
     Ok(Tokens {
-        token,
-        lifetime: lifetime::earliest([said.or(usual), by_token]),
+        minted: Minted {
+            scopes: found.scope.as_ref().and_then(scopes),
+            ..Minted::new(token, lifetime::earliest([said.or(usual), by_token]))
+        },
         refresh_token: at(places.refresh_token)
             .and_then(text)
             .or(found.refresh_token),
         // Keycloak sends 0 for refresh tokens that do not expire.
         refresh_lifetime: earliest(&found.refresh_expiries)
             .filter(|valid_for| !valid_for.is_zero()),
-        by_other_client: false,
-        scopes: found.scope.as_ref().and_then(scopes),
     })
 }
 
@@ -428,8 +408,12 @@ mod tests {
             ("\n {\"access_token\":\"at\",\"expires_in\":-1}", Some(0)),
         ] {
             let tokens = access(body).unwrap();
-            assert_eq!(tokens.token.expose(), b"at");
-            assert_eq!(tokens.lifetime, lifetime.map(Duration::from_secs), "{body}");
+            assert_eq!(tokens.minted.token.expose(), b"at");
+            assert_eq!(
+                tokens.minted.lifetime,
+                lifetime.map(Duration::from_secs),
+                "{body}"
+            );
             assert!(tokens.refresh_token.is_none());
         }
         let created = read(&answer(201, r#"{"access_token":"at"}"#), ACCESS_TOKEN);
@@ -448,9 +432,13 @@ mod tests {
             "\u{feff}{\"access_token\":\"at\",\"refresh_token\":\"rt\",\"expires\":60}",
         ] {
             let tokens = access(body).unwrap();
-            assert_eq!(tokens.token.expose(), b"at", "{body}");
+            assert_eq!(tokens.minted.token.expose(), b"at", "{body}");
             assert_eq!(tokens.refresh_token.unwrap().expose(), b"rt", "{body}");
-            assert_eq!(tokens.lifetime, Some(Duration::from_secs(60)), "{body}");
+            assert_eq!(
+                tokens.minted.lifetime,
+                Some(Duration::from_secs(60)),
+                "{body}"
+            );
         }
     }
 
@@ -458,10 +446,10 @@ mod tests {
     fn a_path_selects_the_token_and_the_fields_beside_it() {
         let body = r#"{"access_token":"bot","expires_in":9,"authed_user":{"access_token":"user","refresh_token":"rt","expires_in":7}}"#;
         let user = read(&answer(200, body), "authed_user.access_token").unwrap();
-        assert_eq!(user.token.expose(), b"user");
+        assert_eq!(user.minted.token.expose(), b"user");
         assert_eq!(user.refresh_token.unwrap().expose(), b"rt");
-        assert_eq!(user.lifetime, Some(Duration::from_secs(7)));
-        assert_eq!(access(body).unwrap().token.expose(), b"bot");
+        assert_eq!(user.minted.lifetime, Some(Duration::from_secs(7)));
+        assert_eq!(access(body).unwrap().minted.token.expose(), b"bot");
         let missing = read(&answer(200, body), "other.access_token").unwrap_err();
         assert_eq!(missing, UnusableResponse::Problem("no access_token"));
     }
@@ -562,11 +550,11 @@ mod tests {
         let payload = URL_SAFE_NO_PAD.encode(r#"{"iat":1000,"exp":1300}"#);
         let body = format!(r#"{{"access_token":"e30.{payload}.s","id_token":"e30.{payload}.s"}}"#);
         let tokens = access(&body).unwrap();
-        assert_eq!(tokens.lifetime, Some(Duration::from_secs(300)));
+        assert_eq!(tokens.minted.lifetime, Some(Duration::from_secs(300)));
         let body = body.replace('{', r#"{"expires_in":3600,"#);
         let id = read(&answer(200, &body), ID_TOKEN).unwrap();
         assert_eq!(
-            id.lifetime,
+            id.minted.lifetime,
             Some(Duration::from_secs(300)),
             "not the access token's"
         );

@@ -18,7 +18,7 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use evermint_core::mint::{Failure, FailureClass, MintOrder, Minted};
 use evermint_core::port::Minter;
 use evermint_core::profile::catalog::Catalog;
-use evermint_core::profile::refresh::{Plan, RefreshOptions};
+use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::registration::EnteredValues;
 use evermint_core::profile::{Profile, RefreshSpec, TokenUrl};
 use evermint_core::secret::Secret;
@@ -263,7 +263,7 @@ impl Simulation {
                 false => drop(public.insert(name.to_owned(), value.to_owned())),
             }
         }
-        let options = RefreshOptions {
+        let options = RefreshRequest {
             token_url: match &spec.token_url {
                 // Only the API of an Enterprise Server has to be given.
                 _ if self.strategy == Strategy::GitHubAppInstallation => String::new(),
@@ -272,8 +272,8 @@ impl Simulation {
             },
             scopes: self.scopes.clone(),
             material: public,
-            secrets: secrets.keys().cloned().collect(),
-            ..RefreshOptions::default()
+            secrets: secrets.clone(),
+            ..RefreshRequest::default()
         };
         let mut plan = profile.plan(spec, &self.config, options);
         let schema = refresher(self.strategy).schema();

@@ -5,7 +5,7 @@
 
 mod support;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::mint::{FailureClass, MintOrder};
 use evermint_core::port::{Minter, Prober};
-use evermint_core::profile::refresh::RefreshOptions;
+use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::strategy::Strategy::{self, GitHubAppInstallation, OAuth2ClientCredentials};
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -214,11 +214,11 @@ async fn a_profile_names_the_fields_of_the_response() {
     let body = r#"{"session":{"key":"at","renewal":"rt-1","until":"AFTER_600"}}"#;
     let issuer = Issuer::start(Reply::Raw(reply(200, &with_times(body)))).await;
     let profile = evermint_profiles::read(PROFILE).remove(0).profile.unwrap();
-    let options = RefreshOptions {
+    let options = RefreshRequest {
         token_url: issuer.url.clone(),
         material: BTreeMap::from([("client_id".to_owned(), "client-1".to_owned())]),
-        secrets: BTreeSet::from(["refresh_token".to_owned()]),
-        ..RefreshOptions::default()
+        secrets: BTreeMap::from([("refresh_token".to_owned(), "rt-0".into())]),
+        ..RefreshRequest::default()
     };
     let plan = profile.plan(
         &profile.credentials[0].refresh[0],

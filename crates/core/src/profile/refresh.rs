@@ -6,12 +6,19 @@ use super::{Format, Profile, ProfileCredential, RefreshSpec, TokenUrl, template}
 use crate::credential::RefreshConfig;
 use crate::field::FieldError;
 use crate::id::CredentialKey;
+use crate::secret::Secret;
 use crate::strategy::{ReplayPolicy, Strategy};
 use crate::time::UnixMs;
 
 /// The configuration that an operator requests. Empty and `None` stand for the profile's value.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct RefreshOptions {
+#[derive(Clone, Debug, Default)]
+pub struct RefreshRequest {
+    /// The credential to refresh.
+    pub key: Option<CredentialKey>,
+    /// `None` selects the first strategy of the profile.
+    pub strategy: Option<Strategy>,
+    /// The expiry of the value that is served now, if the caller gives one.
+    pub expires_at: Option<Option<UnixMs>>,
     /// The issuer's token endpoint.
     pub token_url: String,
     /// The issuer's revocation endpoint.
@@ -20,8 +27,8 @@ pub struct RefreshOptions {
     pub scopes: Vec<String>,
     /// Public material by name.
     pub material: BTreeMap<String, String>,
-    /// The names of the secret material in the request.
-    pub secrets: BTreeSet<String>,
+    /// Secret material by name.
+    pub secrets: BTreeMap<String, Secret>,
     /// The environment variables for additional outputs, by output.
     pub outputs: BTreeMap<String, CredentialKey>,
     /// The expiry of material, if known.
@@ -37,11 +44,15 @@ pub struct RefreshOptions {
 }
 
 /// The completed configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Plan {
     /// The configuration for the log. Its fixed endpoints count only if the profile
     /// [`speaks_for_platform`](super::catalog::CatalogEntry::speaks_for_platform).
     pub config: RefreshConfig,
+    /// Secret material by name, which is sealed for the log.
+    pub secrets: BTreeMap<String, Secret>,
+    /// As in the request.
+    pub expires_at: Option<Option<UnixMs>>,
     /// Public material that is used in a template. The strategy may not need it.
     pub placed: BTreeSet<String>,
     /// The endpoints and scopes with which a user logs in.
@@ -62,7 +73,7 @@ pub struct LoginSpec {
     pub scopes: Vec<String>,
 }
 
-impl RefreshOptions {
+impl RefreshRequest {
     /// Whether a strategy works without a profile, because it has no token endpoint.
     pub fn needs_no_profile(strategy: Strategy) -> bool {
         matches!(strategy, Strategy::Exec | Strategy::External)
@@ -71,6 +82,8 @@ impl RefreshOptions {
     /// Creates the configuration without a profile.
     pub fn without_profile(self, strategy: Strategy) -> Plan {
         Plan {
+            secrets: self.secrets,
+            expires_at: self.expires_at,
             placed: BTreeSet::new(),
             login: LoginSpec::default(),
             errors: Vec::new(),
@@ -138,13 +151,13 @@ impl Profile {
         &self,
         spec: &RefreshSpec,
         settings: &BTreeMap<String, String>,
-        request: RefreshOptions,
+        request: RefreshRequest,
     ) -> Plan {
         let mut errors = Vec::new();
         let mut material = request.material;
         for known in &spec.material {
             let is_given =
-                material.contains_key(&known.name) || request.secrets.contains(&known.name);
+                material.contains_key(&known.name) || request.secrets.contains_key(&known.name);
             let default = known.default.as_deref();
             let default = default.or_else(|| self.setting_for(known)?.value(settings));
             if let (false, Some(default)) = (is_given, default) {
@@ -243,6 +256,8 @@ impl Profile {
             false => request.outputs,
         };
         Plan {
+            secrets: request.secrets,
+            expires_at: request.expires_at,
             placed: self.placeholders(spec),
             login,
             errors,

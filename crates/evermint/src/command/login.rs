@@ -11,7 +11,7 @@ use clap::Args;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
 use evermint_core::id::CredentialKey;
-use evermint_core::profile::refresh::{Plan, RefreshOptions};
+use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, RefreshSpec, TokenUrl};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
@@ -320,14 +320,18 @@ async fn prepare(
     });
     let given = secrets.keys().cloned().chain([REFRESH_TOKEN.to_owned()]);
     let remembered = settings.get(SCOPES).map(String::as_str).unwrap_or_default();
-    let options = RefreshOptions {
+    let options = RefreshRequest {
         token_url: match spec.token_url {
             TokenUrl::FromOperator => args.token_url.clone().unwrap_or(status.token_url),
             TokenUrl::Template(_) | TokenUrl::None => args.token_url.clone().unwrap_or_default(),
         },
         scopes: remembered.split_whitespace().map(str::to_owned).collect(),
         material,
-        secrets: given.chain(hidden).collect(),
+        // The plan only needs to know which secrets exist.
+        secrets: given
+            .chain(hidden)
+            .map(|name| (name, Secret::from("")))
+            .collect(),
         ..Default::default()
     };
     let Plan {

@@ -29,7 +29,7 @@ pub(crate) struct DryRun {
     pub(crate) strategy: Option<Strategy>,
     pub(crate) steps: Vec<DryRunStep>,
     /// The token that the issuer returned, if a mint was tried. Its values are dropped.
-    pub(crate) minted: Option<MintedToken>,
+    pub(crate) minted: Option<MintSummary>,
     /// The description of the request, if only that was requested.
     pub(crate) request: String,
 }
@@ -50,7 +50,7 @@ pub(crate) enum DryRunOutcome {
 }
 
 /// The report of a dry run about a token.
-pub(crate) struct MintedToken {
+pub(crate) struct MintSummary {
     pub(crate) lifetime: Option<Duration>,
     pub(crate) scopes: Vec<String>,
 }
@@ -119,7 +119,7 @@ impl DryRun {
 
     fn minted(&mut self, minted: Minted) {
         self.passed("mint", "the issuer returned a token, which was discarded");
-        self.minted = Some(MintedToken {
+        self.minted = Some(MintSummary {
             lifetime: minted.lifetime,
             scopes: minted.scopes.unwrap_or_default(),
         });

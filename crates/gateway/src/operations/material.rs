@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::registration::EnteredValues;
 use evermint_core::profile::{MaterialSpec, Profile, RefreshSpec};
 use evermint_core::secret::Secret;
@@ -11,7 +12,6 @@ use evermint_core::time::UnixMs;
 use serde_json::Value;
 
 use super::long_lived::{GoogleFile, material_text, plain_text};
-use super::refresh_config::RefreshRequest;
 use super::registration::PlainValue;
 use crate::validate::{RequestValidator, entry};
 
@@ -69,11 +69,7 @@ impl Sorted {
     fn take_material(&mut self, validator: &mut RequestValidator, profile: &Profile) {
         let request = self.refresh.clone().unwrap_or_default();
         let file = self.google_file(profile);
-        let known = request
-            .options
-            .material
-            .keys()
-            .chain(request.secrets.keys());
+        let known = request.material.keys().chain(request.secrets.keys());
         let names = self.settings.keys().chain(known);
         let found = profile.minted_from(&EnteredValues {
             credentials: &self.served.keys().map(|name| declared(name)).collect(),
@@ -207,7 +203,7 @@ impl<'p> RequestMaterial<'p> {
                     .into_iter()
                     .flat_map(|fields| fields.keys())
                 {
-                    self.request.options.material.remove(held);
+                    self.request.material.remove(held);
                     self.request.secrets.remove(held);
                 }
             }
@@ -223,7 +219,7 @@ impl<'p> RequestMaterial<'p> {
     }
 
     fn set_end(&mut self, name: &str, end: Option<UnixMs>) {
-        let ends = &mut self.request.options.material_ends;
+        let ends = &mut self.request.material_ends;
         match end {
             Some(end) => ends.insert(name.to_owned(), end),
             None => ends.remove(name),
@@ -234,7 +230,7 @@ impl<'p> RequestMaterial<'p> {
         let name = piece.name.clone();
         match piece.secret {
             true => drop(self.request.secrets.insert(name, Secret::from(value))),
-            false => drop(self.request.options.material.insert(name, value.to_owned())),
+            false => drop(self.request.material.insert(name, value.to_owned())),
         }
     }
 
@@ -242,7 +238,7 @@ impl<'p> RequestMaterial<'p> {
     fn finish(mut self) -> RefreshRequest {
         let (spec, files) = (self.spec, std::mem::take(&mut self.files));
         for piece in &spec.material {
-            let is_given = self.request.options.material.contains_key(&piece.name)
+            let is_given = self.request.material.contains_key(&piece.name)
                 || self.request.secrets.contains_key(&piece.name);
             let held = files.iter().find_map(|json| find(json, &piece.name));
             if let (false, Some(value)) = (is_given, held) {

@@ -7,7 +7,7 @@ use evermint_core::command::{Command, DeleteProfile, ImportProfiles, Kind, Updat
 use evermint_core::field::FieldError;
 use evermint_core::id::{ProfileId, ProviderType, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::profile::refresh::{Plan, RefreshOptions};
+use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{CustomProfile, Profile, Scope};
 use evermint_core::secret::Secret;
 use evermint_profiles::lint::refresh_specs;
@@ -178,9 +178,9 @@ impl Operations {
             let value = || "x".to_owned();
             let (secret, public): (Vec<_>, Vec<_>) = spec.material.iter().partition(|m| m.secret);
             let public = public.iter().filter(|m| m.default.is_none());
-            let options = RefreshOptions {
+            let options = RefreshRequest {
                 material: public.map(|m| (m.name.clone(), value())).collect(),
-                ..RefreshOptions::default()
+                ..RefreshRequest::default()
             };
             let secrets = secret
                 .iter()

@@ -2,16 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
-use evermint_core::id::{CredentialKey, Workspace};
+use evermint_core::id::{CredentialId, CredentialKey, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::profile::refresh::{Plan, RefreshOptions};
+use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, RefreshSpec};
 use evermint_core::provider::Provider;
-use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use evermint_core::time::UnixMs;
 
 use super::Operations;
 use super::long_lived::{material_text, public_text};
@@ -19,28 +16,6 @@ use crate::auth::caller::Call;
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::Error;
 use crate::validate::{RequestValidator, entry};
-
-/// A request to configure a refresh. The profile completes what is empty or `None`.
-#[derive(Clone, Default)]
-pub(crate) struct RefreshRequest {
-    pub(crate) key: Option<CredentialKey>,
-    /// `None` selects the first strategy of the profile.
-    pub(crate) strategy: Option<Strategy>,
-    /// Settings and public material. Material is sealed anyway if the profile or the strategy declares it secret.
-    pub(crate) options: RefreshOptions,
-    /// Material that the caller declared secret.
-    pub(crate) secrets: BTreeMap<String, Secret>,
-    /// The expiry of the value that is served now, if the caller gives one.
-    pub(crate) expires_at: Option<Option<UnixMs>>,
-}
-
-/// A refresh configuration that can be stored.
-pub(super) struct CheckedRefresh {
-    pub(super) key: CredentialKey,
-    pub(super) config: RefreshConfig,
-    pub(super) secrets: BTreeMap<String, Secret>,
-    pub(super) expires_at: Option<Option<UnixMs>>,
-}
 
 impl Operations {
     /// Checks a refresh configuration; `validator` has the problems that are known already.
@@ -50,14 +25,14 @@ impl Operations {
         mut validator: RequestValidator,
         provider: &Provider,
         request: RefreshRequest,
-    ) -> Result<CheckedRefresh, Error> {
+    ) -> Result<(CredentialId, Plan), Error> {
         let (catalog, state) = (&self.ports.catalog, self.state());
         let found = catalog.of(&state, &provider.workspace, &provider.kind);
         let speaks_for_platform = found
             .as_ref()
             .is_some_and(CatalogEntry::speaks_for_platform);
         let profile = found.as_ref().map(CatalogEntry::profile);
-        let key = request.key;
+        let key = request.key.clone();
         if key.is_none() && !validator.has("credential_key") {
             validator.problem("credential_key", "must not be empty");
         }
@@ -66,7 +41,7 @@ impl Operations {
         if strategy.is_none() && !validator.has("strategy") {
             validator.problem("strategy", "must not be empty");
         }
-        let alone = strategy.filter(|s| RefreshOptions::needs_no_profile(*s));
+        let alone = strategy.filter(|s| RefreshRequest::needs_no_profile(*s));
         let spec = match alone {
             Some(_) => None,
             None => refresh_spec(&mut validator, provider, profile, key.as_ref(), strategy),
@@ -89,7 +64,7 @@ impl Operations {
             let field = entry("secret_material", &name);
             secrets.insert(name, validator.secret(field, text.to_string()));
         }
-        for (name, value) in request.options.material {
+        for (name, value) in request.material {
             let name = rename(name);
             let field = entry("material", &name);
             if is_secret(&name) {
@@ -102,22 +77,23 @@ impl Operations {
                 Err(problem) => validator.problem(field, problem),
             }
         }
-        let options = RefreshOptions {
+        let request = RefreshRequest {
             material: public,
-            secrets: secrets.keys().cloned().collect(),
-            ..request.options
+            secrets,
+            ..request
         };
         let plan = match (alone, spec) {
-            (Some(strategy), _) => Some(options.without_profile(strategy)),
-            (None, Some((profile, spec))) => Some(profile.plan(spec, &provider.config, options)),
+            (Some(strategy), _) => Some(request.without_profile(strategy)),
+            (None, Some((profile, spec))) => Some(profile.plan(spec, &provider.config, request)),
             (None, None) => None,
         };
-        let config = plan.map(|mut plan| {
+        let plan = plan.map(|mut plan| {
             // Profiles of other products can have material that the strategy does not take.
             let known = spec.iter().flat_map(|(_, spec)| &spec.material);
             plan.placed.extend(known.map(|m| m.name.clone()));
             let (policy, strategy) = (&self.ports.policy, plan.config.strategy);
-            secrets.retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
+            plan.secrets
+                .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
             // Only built-in profiles and those of the platform can allow endpoints.
             if !speaks_for_platform {
                 plan.config.fixed_urls.clear();
@@ -126,15 +102,17 @@ impl Operations {
                 .require(Role::Maintainer, RoleTarget::Everywhere)
                 .is_ok();
             let workspace = (!edits_all).then_some(&provider.workspace);
-            self.check_plan(&mut validator, workspace, plan, &secrets)
+            self.check_plan(&mut validator, workspace, plan)
         });
+        let provider = provider.id;
         validator.finish(|| {
-            Some(CheckedRefresh {
-                key: key?,
-                config: config?,
-                secrets,
-                expires_at: request.expires_at,
-            })
+            Some((
+                CredentialId {
+                    provider,
+                    key: key?,
+                },
+                plan?,
+            ))
         })
     }
 
@@ -144,8 +122,7 @@ impl Operations {
         validator: &mut RequestValidator,
         workspace: Option<&Workspace>,
         mut plan: Plan,
-        secrets: &BTreeMap<String, Secret>,
-    ) -> RefreshConfig {
+    ) -> Plan {
         let policy = &self.ports.policy;
         let strategy = plan.config.strategy;
         // Material that only fills a URL template, or has no use, is not passed to the strategy.
@@ -157,17 +134,12 @@ impl Operations {
         let has_no_url = !reported.is_empty() && plan.config.token_url.is_empty();
         let is_reported =
             |field: &str| reported.contains(field) || (field == "token_url" && has_no_url);
-        let more = policy.check(workspace, &plan.config, secrets);
+        let more = policy.check(workspace, &plan.config, &plan.secrets);
         let more = more.into_iter().filter(|error| !is_reported(&error.field));
-        let mut errors: Vec<_> = plan
-            .errors
-            .into_iter()
-            .chain(more)
-            .map(in_request)
-            .collect();
+        let mut errors: Vec<_> = plan.errors.drain(..).chain(more).map(in_request).collect();
         errors.retain(|error| !validator.has(&error.field));
         validator.errors(errors);
-        plan.config
+        plan
     }
 }
 

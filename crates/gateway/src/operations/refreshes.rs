@@ -10,6 +10,7 @@ use evermint_core::command::{
 use evermint_core::credential::{Credential, Reason, TicketEnd};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, TicketId, Workspace};
 use evermint_core::port::Touched;
+use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::provider::Provider;
 use evermint_core::record::Key;
 use evermint_core::revocation::Revocation;
@@ -20,7 +21,6 @@ use evermint_seal::Context;
 use futures::StreamExt as _;
 
 use super::dry_run::DryRun;
-use super::refresh_config::{CheckedRefresh, RefreshRequest};
 use super::{Operations, Written, has_changed};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
@@ -69,13 +69,9 @@ impl Operations {
     ) -> Result<Written<Option<Arc<Credential>>>, Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
         let provider = self.find::<Provider>(workspace, provider).await?;
-        let mut checked = self.check_refresh(call, validator, &provider, request)?;
-        let credential = CredentialId {
-            provider: provider.id,
-            key: checked.key.clone(),
-        };
-        self.finish_login(&credential, &mut checked).await?;
-        let command = self.configure_command(&credential, checked)?;
+        let (credential, mut plan) = self.check_refresh(call, validator, &provider, request)?;
+        self.finish_login(&credential, &mut plan).await?;
+        let command = self.configure_command(&credential, plan)?;
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| state.credentials.get(&credential).cloned()))
     }
@@ -84,13 +80,13 @@ impl Operations {
     pub(super) fn configure_command(
         &self,
         credential: &CredentialId,
-        checked: CheckedRefresh,
+        plan: Plan,
     ) -> Result<Command, Error> {
         Ok(Command::ConfigureRefresh(ConfigureRefresh {
             credential: credential.clone(),
-            material: self.seal_material(credential, &checked.secrets)?,
-            config: checked.config,
-            expires_at: checked.expires_at.map(Into::into),
+            material: self.seal_material(credential, &plan.secrets)?,
+            config: plan.config,
+            expires_at: plan.expires_at.map(Into::into),
         }))
     }
 

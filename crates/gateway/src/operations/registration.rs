@@ -15,7 +15,7 @@ use evermint_core::id::{
 use evermint_core::mint::{FailureClass, MintOrder};
 use evermint_core::profile::Profile;
 use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::profile::refresh::RefreshOptions;
+use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::provider::Provider;
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::strategy::Strategy;
@@ -27,7 +27,6 @@ use uuid::Uuid;
 use super::dry_run::DryRunDeadline;
 use super::long_lived::{LongLived, public_text};
 use super::material::{Sorted, is_material};
-use super::refresh_config::{CheckedRefresh, RefreshRequest};
 use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
@@ -147,21 +146,17 @@ impl Operations {
         };
         let mut refreshes = BTreeMap::new();
         if let Some(request) = sorted.refresh {
-            let mut checked =
+            let (credential, mut plan) =
                 self.check_refresh(call, RequestValidator::default(), &provider, request)?;
-            let credential = CredentialId {
-                provider: id,
-                key: checked.key.clone(),
-            };
             if !new.options.skip_check {
-                self.ask_issuer(&credential, &checked).await?;
+                self.ask_issuer(&credential, &plan).await?;
             }
-            self.finish_login(&credential, &mut checked).await?;
+            self.finish_login(&credential, &mut plan).await?;
             let refresh = NewRefresh {
-                material: self.seal_material(&credential, &checked.secrets)?,
-                config: checked.config,
+                material: self.seal_material(&credential, &plan.secrets)?,
+                config: plan.config,
             };
-            refreshes.insert(checked.key, refresh);
+            refreshes.insert(credential.key, refresh);
         }
         let command = Command::CreateProvider(CreateProvider {
             id,
@@ -260,30 +255,26 @@ impl Operations {
                 let token = self.open(&Context::material(credential, REFRESH_TOKEN), sealed)?;
                 request.secrets.insert(REFRESH_TOKEN.to_owned(), token);
             }
-            let mut checked =
+            let (credential, mut plan) =
                 self.check_refresh(call, RequestValidator::default(), &merged, request)?;
-            let credential = CredentialId {
-                provider: id,
-                key: checked.key.clone(),
-            };
             let command = if login.is_some() {
                 // Only new values are written: a mint can have replaced the others.
                 let current = current.unwrap_or_default();
-                checked.secrets.remove(REFRESH_TOKEN);
-                checked.secrets.retain(|name, secret| {
+                plan.secrets.remove(REFRESH_TOKEN);
+                plan.secrets.retain(|name, secret| {
                     current.get(name).map(Secret::expose) != Some(secret.expose())
                 });
                 Command::ReplaceMaterial(ReplaceMaterial {
-                    material: self.seal_material(&credential, &checked.secrets)?,
-                    material_ends: checked.config.material_ends,
+                    material: self.seal_material(&credential, &plan.secrets)?,
+                    material_ends: plan.config.material_ends,
                     credential: credential.clone(),
                 })
             } else {
                 if !changes.options.skip_check {
-                    self.ask_issuer(&credential, &checked).await?;
+                    self.ask_issuer(&credential, &plan).await?;
                 }
-                self.finish_login(&credential, &mut checked).await?;
-                self.configure_command(&credential, checked)?
+                self.finish_login(&credential, &mut plan).await?;
+                self.configure_command(&credential, plan)?
             };
             refresh = Some((credential, command));
         }
@@ -357,19 +348,18 @@ impl Operations {
             key: Some(credential.id.key.clone()),
             strategy: Some(strategy),
             secrets: opened.collect::<Result<_, Error>>()?,
-            options: RefreshOptions {
-                token_url: config.token_url.clone(),
-                revoke_url: config.revoke_url.clone(),
-                scopes: config.scopes.clone(),
-                material,
-                material_ends: config.material_ends.clone(),
-                outputs: config.outputs.clone(),
-                replay: Some(config.replay),
-                refresh_before_ms: config.refresh_before_ms,
-                not_before_ms: config.not_before_ms,
-                max_lifetime_ms: config.max_lifetime_ms,
-                ..Default::default()
-            },
+
+            token_url: config.token_url.clone(),
+            revoke_url: config.revoke_url.clone(),
+            scopes: config.scopes.clone(),
+            material,
+            material_ends: config.material_ends.clone(),
+            outputs: config.outputs.clone(),
+            replay: Some(config.replay),
+            refresh_before_ms: config.refresh_before_ms,
+            not_before_ms: config.not_before_ms,
+            max_lifetime_ms: config.max_lifetime_ms,
+
             expires_at: None,
         })
     }
@@ -401,12 +391,8 @@ impl Operations {
 
     /// Asks the issuer for a token and discards it, if that does not use up the material. An issuer that
     /// is busy or cannot be reached is no reason to refuse a provider: mints are retried.
-    async fn ask_issuer(
-        &self,
-        credential: &CredentialId,
-        checked: &CheckedRefresh,
-    ) -> Result<(), Error> {
-        let strategy = checked.config.strategy;
+    async fn ask_issuer(&self, credential: &CredentialId, plan: &Plan) -> Result<(), Error> {
+        let strategy = plan.config.strategy;
         if strategy.consumes_material() || strategy.is_pushed() {
             return Ok(());
         }
@@ -415,7 +401,7 @@ impl Operations {
             return Ok(());
         };
         let probed = tokio::select! {
-            probed = self.ports.prober.probe(order(credential, checked, until)) => probed,
+            probed = self.ports.prober.probe(order(credential, plan, until)) => probed,
             () = self.shutdown.cancelled() => return Err(error::shutting_down()),
         };
         match probed.mint {
@@ -436,18 +422,18 @@ impl Operations {
     pub(super) async fn finish_login(
         &self,
         credential: &CredentialId,
-        checked: &mut CheckedRefresh,
+        plan: &mut Plan,
     ) -> Result<(), Error> {
-        if checked.config.strategy != Strategy::OAuth2RefreshToken {
+        if plan.config.strategy != Strategy::OAuth2RefreshToken {
             return Ok(());
         }
-        let order = order(credential, checked, Instant::now() + CHECK);
+        let order = order(credential, plan, Instant::now() + CHECK);
         let material = tokio::select! {
             material = self.ports.prober.finish_login(order) => material,
             () = self.shutdown.cancelled() => return Err(error::shutting_down()),
         };
         let material = material.map_err(|failure| error::login_failed(&failure))?;
-        checked.secrets.extend(material);
+        plan.secrets.extend(material);
         Ok(())
     }
 
@@ -469,12 +455,12 @@ impl Operations {
 }
 
 /// A request to the issuer without a ticket, for a refresh that is not stored yet.
-fn order(credential: &CredentialId, checked: &CheckedRefresh, until: Instant) -> MintOrder {
+fn order(credential: &CredentialId, plan: &Plan, until: Instant) -> MintOrder {
     MintOrder {
         credential: credential.clone(),
         ticket: TicketId(Uuid::new_v4().as_u128()),
-        config: checked.config.clone(),
-        secrets: checked.secrets.clone(),
+        config: plan.config.clone(),
+        secrets: plan.secrets.clone(),
         deadline: Arc::new(DryRunDeadline(until)),
     }
 }
@@ -529,7 +515,7 @@ fn kept_login<'a>(
             .config
             .material
             .iter()
-            .all(|(name, value)| request.options.material.get(name) == Some(value));
+            .all(|(name, value)| request.material.get(name) == Some(value));
     let token = refresh.material.get(REFRESH_TOKEN)?;
     is_same.then_some((&credential.id, token))
 }

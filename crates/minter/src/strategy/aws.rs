@@ -229,15 +229,14 @@ pub(crate) fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> 
         ));
     }
     Ok(Minted {
-        token: session.access_key_id,
         extra_outputs: BTreeMap::from([
             (SECRET_KEY.to_owned(), session.secret_access_key),
             (SESSION_TOKEN.to_owned(), session.session_token),
         ]),
-        lifetime: lifetime::until_timestamp(&session.expiration, answer),
-        new_material: BTreeMap::new(),
-        material_lifetimes: BTreeMap::new(),
-        scopes: None,
+        ..Minted::new(
+            session.access_key_id,
+            lifetime::until_timestamp(&session.expiration, answer),
+        )
     })
 }
 

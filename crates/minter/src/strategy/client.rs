@@ -24,7 +24,6 @@ use crate::lifetime;
 use crate::login::{AUTHORIZATION_CODE, DEVICE_CODE};
 use crate::material::{FieldError, Material, MaterialField, MaterialFormat, bad_material};
 use crate::redact::Redactor;
-use crate::response::Tokens;
 use crate::transport::IssuerResponse;
 
 const POST: &str = "client_secret_post";
@@ -394,12 +393,10 @@ fn secrets<'a>(material: &Material<'a>) -> (Option<&'a Secret>, Option<&'a Secre
 }
 
 /// New material that remembers the accepted secret, after the issuer accepted the second one.
-pub(crate) fn in_use(material: &Material<'_>, tokens: &Tokens) -> Option<(String, Secret)> {
+pub(crate) fn in_use(material: &Material<'_>) -> (String, Secret) {
     let was_next = material.secret(IN_USE).map(Secret::expose) == Some(NEXT.as_bytes());
     let name = if was_next { SECRET } else { NEXT };
-    tokens
-        .by_other_client
-        .then(|| (IN_USE.to_owned(), Secret::from(name)))
+    (IN_USE.to_owned(), Secret::from(name))
 }
 
 /// Adds the client's id and authentication to the request.

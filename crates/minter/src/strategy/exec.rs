@@ -186,14 +186,10 @@ fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minte
     ])
     .or_else(|| lifetime::of_jwt(token.expose_str().unwrap_or(""), None));
     Ok(Minted {
-        token,
         extra_outputs: outputs
             .map(|(name, value)| (name, Secret::from(value)))
             .collect(),
-        lifetime,
-        new_material: BTreeMap::new(),
-        material_lifetimes: BTreeMap::new(),
-        scopes: None,
+        ..Minted::new(token, lifetime)
     })
 }
 

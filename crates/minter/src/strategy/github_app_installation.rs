@@ -231,12 +231,11 @@ fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     let granted = granted.filter_map(|(name, level)| Some(format!("{name}:{}", level.as_str()?)));
     let scopes: Vec<String> = granted.collect();
     Ok(Minted {
-        token,
-        extra_outputs: BTreeMap::new(),
-        lifetime: lifetime::until_timestamp(wire.expires_at.as_str().unwrap_or(""), answer),
-        new_material: BTreeMap::new(),
-        material_lifetimes: BTreeMap::new(),
         scopes: (!scopes.is_empty()).then_some(scopes),
+        ..Minted::new(
+            token,
+            lifetime::until_timestamp(wire.expires_at.as_str().unwrap_or(""), answer),
+        )
     })
 }
 

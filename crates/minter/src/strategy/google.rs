@@ -228,17 +228,13 @@ fn impersonated(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
         Some(Secret::new(wire.access_token.as_bytes())),
         "no accessToken",
     )?;
-    Ok(Minted {
+    Ok(Minted::new(
         token,
-        lifetime: lifetime_of(
+        lifetime_of(
             &wire.expire_time,
             answer.date().unwrap_or(answer.received_at),
         ),
-        extra_outputs: Default::default(),
-        new_material: Default::default(),
-        material_lifetimes: Default::default(),
-        scopes: None,
-    })
+    ))
 }
 
 /// The time from `now` until `end` in RFC 3339 format.

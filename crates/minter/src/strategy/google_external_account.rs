@@ -485,8 +485,11 @@ impl CredentialRefresher for GoogleExternalAccount {
         };
         let federated = account.federate(setup, deadline).await?;
         match impersonation {
-            Some((url, one)) => one.exchange(setup, deadline, &federated.token, url).await,
-            None => Ok(federated.minted()),
+            Some((url, one)) => {
+                one.exchange(setup, deadline, &federated.minted.token, url)
+                    .await
+            }
+            None => Ok(federated.minted),
         }
     }
 }

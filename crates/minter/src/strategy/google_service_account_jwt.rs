@@ -3,7 +3,6 @@
 //! [Google's documentation](https://developers.google.com/identity/protocols/oauth2/service-account)).
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -185,14 +184,10 @@ fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted
         ..AssertionClaims::dated(SystemTime::now(), ASSERTION_LIFETIME)
     };
     let token = account.signer.sign(&claims, PRIVATE_KEY)?;
-    Ok(Minted {
-        token: Secret::new(token.as_bytes()),
-        extra_outputs: BTreeMap::new(),
-        lifetime: Some(ASSERTION_LIFETIME - BACKDATE),
-        new_material: BTreeMap::new(),
-        material_lifetimes: BTreeMap::new(),
-        scopes: None,
-    })
+    Ok(Minted::new(
+        Secret::new(token.as_bytes()),
+        Some(ASSERTION_LIFETIME - BACKDATE),
+    ))
 }
 
 #[async_trait]
@@ -288,7 +283,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
             proof: Proof::Timestamped,
             ..ExchangeRequest::default()
         };
-        let minted = exchange(setup, deadline, request).await?.minted();
+        let minted = exchange(setup, deadline, request).await?.minted;
         match impersonated {
             Some((url, one)) => one.exchange(setup, deadline, &minted.token, url).await,
             None => Ok(minted),

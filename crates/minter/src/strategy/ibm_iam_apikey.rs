@@ -81,6 +81,6 @@ impl CredentialRefresher for IbmIamApikey {
             ..ExchangeRequest::default()
         };
         // The refresh token in the response works only for IBM's own clients.
-        Ok(exchange(setup, deadline, request).await?.minted())
+        Ok(exchange(setup, deadline, request).await?.minted)
     }
 }

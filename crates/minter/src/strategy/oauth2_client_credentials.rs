@@ -58,10 +58,6 @@ impl CredentialRefresher for OAuth2ClientCredentials {
     ) -> Result<Minted, Failure> {
         let request = client::request(setup, deadline, "client_credentials").await?;
         // The response should not contain a refresh token (RFC 6749 §4.4.3); ignore it.
-        let tokens = exchange(setup, deadline, request).await?;
-        let in_use = client::in_use(&setup.material, &tokens);
-        let mut minted = tokens.minted();
-        minted.new_material.extend(in_use);
-        Ok(minted)
+        Ok(exchange(setup, deadline, request).await?.minted)
     }
 }

@@ -199,11 +199,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
                 request.proof = Proof::Timestamped;
             }
         }
-        let tokens = exchange(setup, deadline, request).await?;
-        let in_use = client::in_use(&setup.material, &tokens);
-        let mut minted = tokens.minted();
-        minted.new_material.extend(in_use);
-        Ok(minted)
+        Ok(exchange(setup, deadline, request).await?.minted)
     }
 }
 

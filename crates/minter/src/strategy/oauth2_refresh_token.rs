@@ -83,9 +83,6 @@ impl CredentialRefresher for OAuth2RefreshToken {
         let mut request = client::request(setup, deadline, REFRESH_TOKEN).await?;
         request.form.add(REFRESH_TOKEN, old.expose());
         let tokens = exchange(setup, deadline, request).await?;
-        let in_use = client::in_use(&setup.material, &tokens);
-        let mut minted = tokens.renewing(REFRESH_TOKEN, old);
-        minted.new_material.extend(in_use);
-        Ok(minted)
+        Ok(tokens.renewing(REFRESH_TOKEN, old))
     }
 }

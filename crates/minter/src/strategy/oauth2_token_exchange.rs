@@ -165,10 +165,6 @@ impl CredentialRefresher for OAuth2TokenExchange {
         }
         request.form.add_some(REQUESTED, material.get(REQUESTED));
         // `access_token` contains tokens of every type (RFC 8693 §2.2.1).
-        let tokens = exchange(setup, deadline, request).await?;
-        let in_use = client::in_use(&setup.material, &tokens);
-        let mut minted = tokens.minted();
-        minted.new_material.extend(in_use);
-        Ok(minted)
+        Ok(exchange(setup, deadline, request).await?.minted)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use evermint_core::id::{CredentialKey, Name, Position, Workspace};
-use evermint_core::profile::refresh::RefreshOptions;
+use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::limit;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
@@ -19,7 +19,6 @@ use super::providers::expiry;
 use super::{Services, encode, open};
 use crate::error::Error;
 use crate::operations::dry_run::{DryRun, DryRunOutcome, DryRunStep};
-use crate::operations::refresh_config::RefreshRequest;
 use crate::operations::refreshes::{RotateRequest, RotationOutcome};
 use crate::validate::{RequestValidator, entry};
 
@@ -288,19 +287,17 @@ pub(super) fn refresh_request(
     }
     let ends = ends.into_iter().map(|(name, end)| (name, UnixMs(end)));
     RefreshRequest {
-        options: RefreshOptions {
-            outputs: outputs(fields, key.as_ref(), &request.outputs),
-            token_url: request.token_url,
-            revoke_url: request.revoke_url,
-            scopes: request.scopes,
-            material: request.material,
-            material_ends: ends.collect(),
-            replay: replay(fields, request.replay.as_ref()),
-            refresh_before_ms: request.refresh_before_ms,
-            not_before_ms: request.not_before_ms,
-            max_lifetime_ms: request.max_lifetime_ms,
-            ..Default::default()
-        },
+        outputs: outputs(fields, key.as_ref(), &request.outputs),
+        token_url: request.token_url,
+        revoke_url: request.revoke_url,
+        scopes: request.scopes,
+        material: request.material,
+        material_ends: ends.collect(),
+        replay: replay(fields, request.replay.as_ref()),
+        refresh_before_ms: request.refresh_before_ms,
+        not_before_ms: request.not_before_ms,
+        max_lifetime_ms: request.max_lifetime_ms,
+
         key,
         strategy,
         secrets,
