@@ -7,6 +7,7 @@ use std::fmt;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
+use hex::FromHex as _;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{InstallationId, Position, ReplicaId};
@@ -79,9 +80,7 @@ pub struct JoinTokenId(pub [u8; 32]);
 impl fmt::Display for JoinTokenId {
     /// A prefix that is long enough to distinguish tokens.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0[..6]
-            .iter()
-            .try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(&self.0[..6]))
     }
 }
 
@@ -148,8 +147,10 @@ pub struct NoJoinTicket;
 impl JoinTicket {
     /// The secret text of the token.
     pub fn expose(&self) -> String {
-        let hex = |bytes: &[u8]| -> String { bytes.iter().map(|b| format!("{b:02x}")).collect() };
-        let (authority, token) = (hex(&self.authority), hex(self.token.expose()));
+        let (authority, token) = (
+            hex::encode(self.authority),
+            hex::encode(self.token.expose()),
+        );
         format!("{PREFIX}.{authority}.{token}")
     }
 
@@ -162,9 +163,10 @@ impl JoinTicket {
         let [PREFIX, authority, token] = parts[..] else {
             return Err(NoJoinTicket);
         };
+        let digits = |text| <[u8; 32]>::from_hex(text).map_err(|_| NoJoinTicket);
         Ok(Self {
-            authority: digits(authority).ok_or(NoJoinTicket)?,
-            token: Secret::new(digits(token).ok_or(NoJoinTicket)?),
+            authority: digits(authority)?,
+            token: Secret::new(digits(token)?),
         })
     }
 
@@ -179,18 +181,6 @@ pub fn sha256(bytes: &[u8]) -> [u8; 32] {
     let mut out = [0; 32];
     out.copy_from_slice(digest(&SHA256, bytes).as_ref());
     out
-}
-
-/// Parses 64 hexadecimal digits.
-fn digits(text: &str) -> Option<[u8; 32]> {
-    let mut out = [0; 32];
-    if text.len() != 64 || !text.bytes().all(|b| b.is_ascii_hexdigit()) {
-        return None;
-    }
-    for (byte, at) in out.iter_mut().zip((0..64).step_by(2)) {
-        *byte = u8::from_str_radix(&text[at..at + 2], 16).ok()?;
-    }
-    Some(out)
 }
 
 #[cfg(test)]

@@ -200,7 +200,7 @@ impl AuditRecord {
                 fields.insert("credential_key", credential.key.to_string());
                 fields.insert("ticket", ticket.to_string());
                 fields.insert("replica", replica.to_string());
-                fields.insert("reason", word(*reason).to_owned());
+                fields.insert("reason", reason.as_str().to_owned());
                 fields.insert("granted_at_ms", granted_at.0.to_string());
                 let end = match end {
                     MintEnd::Committed(generation) => {
@@ -266,18 +266,6 @@ impl AuditRecord {
             number: self.number,
             digest: digest(&self.previous, &self.fields()),
         }
-    }
-}
-
-fn word(reason: Reason) -> &'static str {
-    match reason {
-        Reason::First => "first",
-        Reason::Due => "due",
-        Reason::Retry => "retry",
-        Reason::Rotate => "rotate",
-        Reason::AfterDoubt => "after-doubt",
-        Reason::Rejected => "rejected",
-        Reason::ShortLived => "short-lived",
     }
 }
 

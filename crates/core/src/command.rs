@@ -40,7 +40,9 @@ pub struct Batch {
 }
 
 /// A change of the replicated state. The order is part of the stored format; add new variants at the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Names are stored too: a renamed variant keeps its old name for `serde` and `strum`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs, reason = "each payload has the documentation")]
 pub enum Command {
     // Cluster.
@@ -88,6 +90,7 @@ pub enum Command {
 
     // Joining a cluster that has a CA.
     #[serde(rename = "AddAuthority")]
+    #[strum(serialize = "add-authority")]
     AddClusterCa(AddClusterCa),
     CreateJoinToken(CreateJoinToken),
     AdmitReplica(AdmitReplica),
@@ -106,6 +109,7 @@ pub enum Command {
 
     // The audit trail.
     #[serde(rename = "RecordRefusals")]
+    #[strum(serialize = "record-refusals")]
     RecordDeniedCalls(RecordDeniedCalls),
     RecordAccess(RecordAccess),
 
@@ -126,8 +130,10 @@ pub enum Command {
 
     // Replacing keys.
     #[serde(rename = "ReplaceAuthority")]
+    #[strum(serialize = "replace-authority")]
     ReplaceClusterCa(ReplaceClusterCa),
     #[serde(rename = "AdvanceAuthority")]
+    #[strum(serialize = "advance-authority")]
     AdvanceClusterCa(AdvanceClusterCa),
     RecordRenewal(RecordRenewal),
 
@@ -147,62 +153,7 @@ impl Command {
 
     /// The name in audit records, traces and metrics.
     pub fn name(&self) -> &'static str {
-        match self {
-            Self::Bootstrap(_) => "bootstrap",
-            Self::RegisterReplica(_) => "register-replica",
-            Self::ChangeSettings(_) => "change-settings",
-            Self::RemoveReplica(_) => "remove-replica",
-            Self::AssignShards(_) => "assign-shards",
-            Self::CreateProvider(_) => "create-provider",
-            Self::UpdateProvider(_) => "update-provider",
-            Self::DeleteProvider(_) => "delete-provider",
-            Self::ImportProfiles(_) => "import-profiles",
-            Self::UpdateProfile(_) => "update-profile",
-            Self::DeleteProfile(_) => "delete-profile",
-            Self::ConfigureRefresh(_) => "configure-refresh",
-            Self::ReplaceMaterial(_) => "replace-material",
-            Self::RotateCredential(_) => "rotate-credential",
-            Self::DeleteRefresh(_) => "delete-refresh",
-            Self::SetRoute(_) => "set-route",
-            Self::DeleteRoute(_) => "delete-route",
-            Self::CreateSandbox(_) => "create-sandbox",
-            Self::DeleteSandbox(_) => "delete-sandbox",
-            Self::AttachProvider(_) => "attach-provider",
-            Self::DetachProvider(_) => "detach-provider",
-            Self::GrantTicket(_) => "grant-ticket",
-            Self::CommitMint(_) => "commit-mint",
-            Self::FailMint(_) => "fail-mint",
-            Self::ExpireTicket(_) => "expire-ticket",
-            Self::AbandonTicket(_) => "abandon-ticket",
-            Self::AddSigningKey(_) => "add-signing-key",
-            Self::RevokeSandboxTokens(_) => "revoke-sandbox-tokens",
-            Self::MintEarly(_) => "mint-early",
-            Self::AddClusterCa(_) => "add-authority",
-            Self::CreateJoinToken(_) => "create-join-token",
-            Self::AdmitReplica(_) => "admit-replica",
-            Self::RevokeProvider(_) => "revoke-provider",
-            Self::RevokeRefresh(_) => "revoke-refresh",
-            Self::RevokeValue(_) => "revoke-value",
-            Self::ClaimRevocation(_) => "claim-revocation",
-            Self::SettleRevocation(_) => "settle-revocation",
-            Self::AddDataKey(_) => "add-data-key",
-            Self::RewrapDataKeys(_) => "rewrap-data-keys",
-            Self::Reseal(_) => "reseal",
-            Self::RecordDeniedCalls(_) => "record-refusals",
-            Self::RecordAccess(_) => "record-access",
-            Self::RaiseFeatureLevel(_) => "raise-feature-level",
-            Self::CreateClient(_) => "create-client",
-            Self::RotateClientSecret(_) => "rotate-client-secret",
-            Self::DeleteClient(_) => "delete-client",
-            Self::RecordTokenRead(_) => "record-token-read",
-            Self::CorrectClock(_) => "correct-clock",
-            Self::ChooseVoters(_) => "choose-voters",
-            Self::ReplaceClusterCa(_) => "replace-authority",
-            Self::AdvanceClusterCa(_) => "advance-authority",
-            Self::RecordRenewal(_) => "record-renewal",
-            #[cfg(feature = "next-version")]
-            Self::SetNext(_) => "set-next",
-        }
+        self.into()
     }
 
     /// The [feature level](crate::version) that the cluster has to have before this is proposed.
@@ -420,7 +371,8 @@ pub enum Refusal {
 }
 
 /// Kinds of objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum Kind {
     Provider,
@@ -432,22 +384,6 @@ pub enum Kind {
     Profile,
     Revocation,
     Client,
-}
-
-impl std::fmt::Display for Kind {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Provider => "provider",
-            Self::Credential => "credential",
-            Self::Route => "route",
-            Self::Sandbox => "sandbox",
-            Self::Replica => "replica",
-            Self::Shard => "shard",
-            Self::Profile => "profile",
-            Self::Revocation => "revocation",
-            Self::Client => "client",
-        })
-    }
 }
 
 /// The outcome of a proposal and its position in the log.

@@ -271,7 +271,8 @@ pub enum TicketEnd {
 }
 
 /// Reasons for a mint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Reason {
     /// There is no value yet.
     First,
@@ -325,15 +326,7 @@ pub enum NotEarly {
 impl Reason {
     /// The name in status and audit records.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::First => "first",
-            Self::Due => "due",
-            Self::Retry => "retry",
-            Self::Rotate => "rotate",
-            Self::AfterDoubt => "after-doubt",
-            Self::Rejected => "rejected",
-            Self::ShortLived => "short-lived",
-        }
+        self.into()
     }
 }
 
@@ -354,7 +347,8 @@ pub struct Health {
 
 /// Status values of a refresh. `Expired` is not stored; it is shown instead of others when the value has
 /// expired.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Verdict {
     /// Configured, but not minted yet.
     Pending,
@@ -378,16 +372,7 @@ pub enum Verdict {
 impl Verdict {
     /// The name in the status.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Pending => "pending",
-            Self::Fresh => "fresh",
-            Self::Retrying => "retrying",
-            Self::Throttled => "throttled",
-            Self::InDoubt => "in-doubt",
-            Self::Misconfigured => "misconfigured",
-            Self::NeedsReauthorization => "needs-reauthorization",
-            Self::Expired => "expired",
-        }
+        self.into()
     }
 }
 

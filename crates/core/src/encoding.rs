@@ -22,6 +22,26 @@ use serde::de::DeserializeOwned;
 #[error("cannot be read: {0}")]
 pub struct Unreadable(String);
 
+/// Implements the conversions for `#[serde(try_from = "String", into = "String")]` with `FromStr` and `Display`.
+#[macro_export]
+macro_rules! string_conversions {
+    ($type:ty) => {
+        impl TryFrom<String> for $type {
+            type Error = <Self as ::std::str::FromStr>::Err;
+
+            fn try_from(text: String) -> ::std::result::Result<Self, Self::Error> {
+                text.parse()
+            }
+        }
+
+        impl From<$type> for String {
+            fn from(value: $type) -> Self {
+                value.to_string()
+            }
+        }
+    };
+}
+
 /// Whether a new field is left out, for `skip_serializing_if`.
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()

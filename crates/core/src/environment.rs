@@ -4,7 +4,6 @@
 //! error in one provider becomes a [`Problem`] and does not affect others.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -256,10 +255,5 @@ fn handle(
         part(&u32::from(port).to_le_bytes());
         part(path.as_bytes());
     }
-    let digest = hash.finish();
-    let mut hex = String::with_capacity(64);
-    for byte in digest.as_ref() {
-        let _ = write!(hex, "{byte:02x}");
-    }
-    Some(hex)
+    Some(hex::encode(hash.finish()))
 }

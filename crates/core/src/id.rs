@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize, Serializer};
 
 /// Why a name is invalid.
@@ -244,33 +245,32 @@ uuid_id!(
     SandboxTokenId
 );
 
-/// A member of the Raft group. Ids are never reused.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct ReplicaId(pub u64);
-
-impl fmt::Display for ReplicaId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
+macro_rules! counter {
+    ($(#[$doc:meta])* $type:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, Display, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+        pub struct $type(pub u64);
+    };
 }
+
+counter!(
+    /// A member of the Raft group. Ids are never reused.
+    ReplicaId
+);
 
 /// One of a fixed number of groups of credentials. One replica owns a whole group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ShardId(pub u16);
 
-/// Increases with every change of a shard's owner.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct ShardEpoch(pub u64);
+counter!(
+    /// Increases with every change of a shard's owner.
+    ShardEpoch
+);
 
-/// The number of committed mints of a credential.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct Generation(pub u64);
+counter!(
+    /// The number of committed mints of a credential.
+    Generation
+);
 
 impl Generation {
     /// The generation after this one.
@@ -279,17 +279,10 @@ impl Generation {
     }
 }
 
-impl fmt::Display for Generation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-/// The number of tickets of a credential: the fencing token of the newest one.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct Attempt(pub u64);
+counter!(
+    /// The number of tickets of a credential: the fencing token of the newest one.
+    Attempt
+);
 
 impl Attempt {
     /// The attempt after this one.
@@ -298,37 +291,24 @@ impl Attempt {
     }
 }
 
-/// Identifies a refresh configuration by the log position of its change.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct AuthorizationEpoch(pub u64);
+counter!(
+    /// Identifies a refresh configuration by the log position of its change.
+    AuthorizationEpoch
+);
 
-/// The number of a command in the log. A replica at position 7 has applied exactly the commands 1 to 7.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct Position(pub u64);
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
+counter!(
+    /// The number of a command in the log. A replica at position 7 has applied exactly the commands 1 to 7.
+    Position
+);
 
 /// One key of one provider.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
+#[display("{provider}:{key}")]
 pub struct CredentialId {
     /// The provider that contains the credential.
     pub provider: ProviderId,
     /// Unique within the provider.
     pub key: CredentialKey,
-}
-
-impl fmt::Display for CredentialId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.provider, self.key)
-    }
 }
 
 #[cfg(test)]

@@ -195,7 +195,8 @@ pub struct Failure {
 }
 
 /// Failure classes, by the next step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum FailureClass {
     /// No part of the request was sent, so the material is unused. Retry.
     Unsent,

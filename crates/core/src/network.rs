@@ -1,13 +1,14 @@
 //! IP networks, for rules about addresses.
 
-use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 /// An IP network in CIDR form, such as `10.0.0.0/8` or `fd00:1::/32`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{base}/{prefix}")]
 #[serde(try_from = "String", into = "String")]
 pub struct IpNetwork {
     base: IpAddr,
@@ -61,21 +62,4 @@ impl FromStr for IpNetwork {
     }
 }
 
-impl TryFrom<String> for IpNetwork {
-    type Error = NotANetwork;
-    fn try_from(text: String) -> Result<Self, NotANetwork> {
-        text.parse()
-    }
-}
-
-impl From<IpNetwork> for String {
-    fn from(network: IpNetwork) -> Self {
-        network.to_string()
-    }
-}
-
-impl fmt::Display for IpNetwork {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.base, self.prefix)
-    }
-}
+crate::string_conversions!(IpNetwork);

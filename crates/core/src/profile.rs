@@ -65,7 +65,20 @@ pub struct Profile {
 }
 
 /// The purpose of a provider.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Serialize,
+    Deserialize,
+    strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum Category {
     #[default]
@@ -92,15 +105,7 @@ impl Category {
 
     /// The name in profiles.
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Other => "other",
-            Self::Inference => "inference",
-            Self::Agent => "agent",
-            Self::SourceControl => "source-control",
-            Self::Messaging => "messaging",
-            Self::Data => "data",
-            Self::Knowledge => "knowledge",
-        }
+        self.into()
     }
 }
 

@@ -1,9 +1,10 @@
 //! HTTP proxies for outgoing requests: the rules that select one for each host.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use derive_more::Display;
+use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
 use crate::network::IpNetwork;
@@ -16,7 +17,8 @@ const DIRECT: &str = "direct";
 
 /// One rule: `http://proxy:3128` for all hosts, `example.com=http://proxy:3128` or `example.com=direct` for a domain
 /// with its subdomains, an address or a network, or `environment`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{text}")]
 #[serde(try_from = "String", into = "String")]
 pub struct ProxyRule {
     text: String,
@@ -207,28 +209,8 @@ fn proxy(url: &str) -> Option<Proxy> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:[]".contains(c);
     (!host.is_empty() && host.chars().all(is_plain)).then(|| Proxy {
         authority: format!("{host}:{port}"),
-        credentials: user.map(|user| Secret::new(unescape(user))),
+        credentials: user.map(|user| Secret::new(percent_decode_str(user).collect::<Vec<_>>())),
     })
-}
-
-/// Decodes `%40` and similar.
-fn unescape(text: &str) -> Vec<u8> {
-    let bytes = text.as_bytes();
-    let (mut plain, mut at) = (Vec::with_capacity(bytes.len()), 0);
-    while let Some(byte) = bytes.get(at) {
-        let code = text.get(at + 1..at + 3);
-        match code.and_then(|code| u8::from_str_radix(code, 16).ok()) {
-            Some(decoded) if *byte == b'%' => {
-                plain.push(decoded);
-                at += 3;
-            }
-            _ => {
-                plain.push(*byte);
-                at += 1;
-            }
-        }
-    }
-    plain
 }
 
 impl FromStr for ProxyRule {
@@ -262,24 +244,7 @@ impl FromStr for ProxyRule {
     }
 }
 
-impl TryFrom<String> for ProxyRule {
-    type Error = ProxyError;
-    fn try_from(text: String) -> Result<Self, ProxyError> {
-        text.parse()
-    }
-}
-
-impl From<ProxyRule> for String {
-    fn from(rule: ProxyRule) -> Self {
-        rule.text
-    }
-}
-
-impl fmt::Display for ProxyRule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text)
-    }
-}
+crate::string_conversions!(ProxyRule);
 
 #[cfg(test)]
 mod tests {

@@ -99,18 +99,7 @@ impl fmt::Display for Time {
     }
 }
 
-impl TryFrom<String> for Time {
-    type Error = BadTime;
-    fn try_from(text: String) -> Result<Self, BadTime> {
-        text.parse()
-    }
-}
-
-impl From<Time> for String {
-    fn from(time: Time) -> Self {
-        time.to_string()
-    }
-}
+evermint_core::string_conversions!(Time);
 
 #[cfg(test)]
 mod tests {

@@ -33,19 +33,7 @@ impl FromStr for ExportTarget {
     }
 }
 
-impl TryFrom<String> for ExportTarget {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<ExportTarget> for String {
-    fn from(target: ExportTarget) -> Self {
-        target.to_string()
-    }
-}
+evermint_core::string_conversions!(ExportTarget);
 
 impl fmt::Display for ExportTarget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

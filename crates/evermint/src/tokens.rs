@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use derive_more::Display;
 use evermint_core::secret::Secret;
 use jiff::Timestamp;
 use reqwest::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH};
@@ -87,7 +88,8 @@ pub struct TokenReader {
 }
 
 /// An attempt that gave no token.
-#[derive(Debug)]
+#[derive(Debug, Display)]
+#[display("{replica}: {problem}")]
 pub struct TokenReadError {
     replica: String,
     /// `None` if the replica did not answer.
@@ -131,12 +133,6 @@ impl fmt::Debug for FetchedToken {
             "FetchedToken({} generation {})",
             self.key, self.generation
         )
-    }
-}
-
-impl fmt::Display for TokenReadError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.replica, self.problem)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Deliberate defects, which prove that the checks of the chaos tests find them.
 
 /// A deliberate defect of a replica. The simulation has its own defects of the protocol.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Bug {
     /// Acknowledges a write before it is on disk.
     AckBeforeFlush,
@@ -14,21 +15,8 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// All variants.
-    pub const ALL: [Self; 4] = [
-        Self::AckBeforeFlush,
-        Self::NoTicketCheck,
-        Self::NoReadBarrier,
-        Self::NoExpiry,
-    ];
-
     /// The name in the environment variable [`PLANTED`](crate::PLANTED).
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::AckBeforeFlush => "ack-before-flush",
-            Self::NoTicketCheck => "no-ticket-check",
-            Self::NoReadBarrier => "no-read-barrier",
-            Self::NoExpiry => "no-expiry",
-        }
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 }

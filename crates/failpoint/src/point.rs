@@ -1,10 +1,10 @@
 //! The failpoints and their actions.
 
-use std::fmt;
-use std::str::FromStr;
-
 /// A failpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr, strum::Display,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Point {
     /// A mint is due; the ticket was not requested yet.
     BeforeTicket,
@@ -75,38 +75,16 @@ impl Point {
     ];
 
     /// The name of the file that arms the point.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::BeforeTicket => "before-ticket",
-            Self::AfterTicket => "after-ticket",
-            Self::BeforeSend => "before-send",
-            Self::AfterAnswer => "after-answer",
-            Self::AfterJournal => "after-journal",
-            Self::BeforeCommit => "before-commit",
-            Self::AfterCommit => "after-commit",
-            Self::BeforeExpire => "before-expire",
-            Self::AfterExpire => "after-expire",
-            Self::BeforeAssign => "before-assign",
-            Self::AfterAssign => "after-assign",
-            Self::BeforeSync => "before-sync",
-            Self::AfterSync => "after-sync",
-            Self::BeforeApply => "before-apply",
-            Self::Apply => "apply",
-            Self::BeforeInstall => "before-install",
-            Self::BeforeSwitch => "before-switch",
-            Self::AfterInstall => "after-install",
-        }
-    }
-}
-
-impl fmt::Display for Point {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 }
 
 /// The action at an armed failpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::Display, strum::EnumString,
+)]
+#[strum(serialize_all = "kebab-case")]
 pub enum FailpointAction {
     /// The process kills itself with SIGKILL.
     Kill,
@@ -121,27 +99,7 @@ pub enum FailpointAction {
 
 impl FailpointAction {
     /// The first word in the file of an armed point.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Kill => "kill",
-            Self::Stop => "stop",
-            Self::Fail => "fail",
-            Self::Hold => "hold",
-        }
-    }
-}
-
-impl fmt::Display for FailpointAction {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
-    }
-}
-
-impl FromStr for FailpointAction {
-    type Err = ();
-
-    fn from_str(name: &str) -> Result<Self, ()> {
-        let all = [Self::Kill, Self::Stop, Self::Fail, Self::Hold];
-        all.into_iter().find(|a| a.name() == name).ok_or(())
+    pub fn name(self) -> &'static str {
+        self.into()
     }
 }

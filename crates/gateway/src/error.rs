@@ -66,10 +66,7 @@ fn unavailable(reason: Reason, message: impl Into<String>, retry_after: Duration
 
 fn truncated(mut message: String) -> String {
     if message.len() > MESSAGE_MAX {
-        let end = (0..=MESSAGE_MAX)
-            .rev()
-            .find(|i| message.is_char_boundary(*i));
-        message.truncate(end.unwrap_or(0));
+        message.truncate(message.floor_char_boundary(MESSAGE_MAX));
         message.push('…');
     }
     message

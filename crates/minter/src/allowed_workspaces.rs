@@ -64,7 +64,8 @@ impl fmt::Display for AllowedWorkspace {
 
 /// A directory with token files: `DIR` for the workspace `default`, `DIR=WORKSPACE` for another one, and
 /// `DIR=*` for all.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
+#[display("{}={workspace}", path.display())]
 #[serde(try_from = "String", into = "String")]
 pub struct TokenDirectory {
     path: PathBuf,
@@ -104,19 +105,7 @@ impl FromStr for TokenDirectory {
     }
 }
 
-impl TryFrom<String> for TokenDirectory {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<TokenDirectory> for String {
-    fn from(directory: TokenDirectory) -> Self {
-        format!("{}={}", directory.path.display(), directory.workspace)
-    }
-}
+evermint_core::string_conversions!(TokenDirectory);
 
 #[cfg(test)]
 mod tests {

@@ -231,18 +231,7 @@ impl FromStr for EndpointPattern {
     }
 }
 
-impl TryFrom<String> for EndpointPattern {
-    type Error = NotAPattern;
-    fn try_from(text: String) -> Result<Self, NotAPattern> {
-        text.parse()
-    }
-}
-
-impl From<EndpointPattern> for String {
-    fn from(pattern: EndpointPattern) -> Self {
-        pattern.to_string()
-    }
-}
+evermint_core::string_conversions!(EndpointPattern);
 
 impl fmt::Display for EndpointPattern {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

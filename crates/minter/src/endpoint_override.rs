@@ -1,14 +1,15 @@
 //! Redirects requests for an issuer to an endpoint on loopback, so that tests use the real configuration.
 
-use std::fmt;
 use std::str::FromStr;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 use url::{Host, Url};
 
 /// Sends requests for one endpoint to another one on loopback:
 /// `https://oauth2.googleapis.com/token=http://127.0.0.1:9400/token`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{endpoint}={by}")]
 #[serde(try_from = "String", into = "String")]
 pub struct EndpointOverride {
     /// The endpoint in the configuration of refreshes.
@@ -56,24 +57,7 @@ impl FromStr for EndpointOverride {
     }
 }
 
-impl TryFrom<String> for EndpointOverride {
-    type Error = NotAnEndpointOverride;
-    fn try_from(text: String) -> Result<Self, NotAnEndpointOverride> {
-        text.parse()
-    }
-}
-
-impl From<EndpointOverride> for String {
-    fn from(endpoint_override: EndpointOverride) -> Self {
-        endpoint_override.to_string()
-    }
-}
-
-impl fmt::Display for EndpointOverride {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.endpoint, self.by)
-    }
-}
+evermint_core::string_conversions!(EndpointOverride);
 
 #[cfg(test)]
 mod tests {

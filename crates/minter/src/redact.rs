@@ -109,11 +109,7 @@ fn is_unprintable(c: char) -> bool {
 pub(crate) fn bounded(mut text: String) -> String {
     const MORE: &str = "…";
     if text.len() > FAILURE_TEXT_MAX {
-        let end = (0..=FAILURE_TEXT_MAX - MORE.len())
-            .rev()
-            .find(|at| text.is_char_boundary(*at))
-            .unwrap_or(0);
-        text.truncate(end);
+        text.truncate(text.floor_char_boundary(FAILURE_TEXT_MAX - MORE.len()));
         text.push_str(MORE);
     }
     text

@@ -54,7 +54,8 @@ pub struct Status {
 }
 
 /// The Raft role of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum RaftRole {
     Leader,
@@ -63,18 +64,6 @@ pub enum RaftRole {
     /// Not a voter: new, or removed.
     Learner,
     Stopped,
-}
-
-impl std::fmt::Display for RaftRole {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            Self::Leader => "leader",
-            Self::Follower => "follower",
-            Self::Candidate => "candidate",
-            Self::Learner => "learner",
-            Self::Stopped => "stopped",
-        })
-    }
 }
 
 /// Indices of a Raft log; `None` before there is one.

@@ -6,9 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, Command};
-use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, RevokeOrder,
-};
+use evermint_core::mint::{Admission, DueMint, Failure, MintOrder, Minted, RevokeOrder};
 use evermint_core::port::{Minter, ProposeError, Proposer};
 use futures::future::BoxFuture;
 
@@ -95,7 +93,7 @@ impl<T: Minter> Minter for Metered<T> {
         timer.observe_duration();
         let outcome = minted
             .as_ref()
-            .map_or_else(|failure| class(failure.class), |_| "success");
+            .map_or_else(|failure| <&str>::from(failure.class), |_| "success");
         self.metrics
             .mints
             .with_label_values(&[strategy, outcome])
@@ -127,17 +125,5 @@ impl<T: Proposer> Proposer for Metered<T> {
             traces.add(step, problem);
         }
         answer
-    }
-}
-
-fn class(class: FailureClass) -> &'static str {
-    match class {
-        FailureClass::Unsent => "unsent",
-        FailureClass::Transient => "transient",
-        FailureClass::Throttled => "throttled",
-        FailureClass::Unclear => "unclear",
-        FailureClass::UnknownRefusal => "unknown-refusal",
-        FailureClass::GrantRefused => "grant-refused",
-        FailureClass::ConfigRefused => "config-refused",
     }
 }

@@ -17,7 +17,8 @@ use crate::page::span;
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// The outcome of a requested mint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub(super) enum MintOutcome {
     /// A value is committed.
     Minted,
@@ -34,13 +35,7 @@ pub(super) enum MintOutcome {
 impl MintOutcome {
     /// The name in JSON.
     pub(super) fn as_str(self) -> &'static str {
-        match self {
-            Self::Minted => "minted",
-            Self::Failed => "failed",
-            Self::InDoubt => "in-doubt",
-            Self::Voided => "voided",
-            Self::Due => "due",
-        }
+        self.into()
     }
 
     /// The outcome as text.

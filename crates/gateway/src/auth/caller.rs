@@ -58,7 +58,8 @@ pub struct Operator {
 }
 
 /// How an operator authenticates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum AuthMethod {
     /// The admin token of the configuration.
     AdminToken,
@@ -66,16 +67,6 @@ pub enum AuthMethod {
     Oidc,
     /// A client certificate.
     Certificate,
-}
-
-impl fmt::Display for AuthMethod {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::AdminToken => "admin-token",
-            Self::Oidc => "oidc",
-            Self::Certificate => "certificate",
-        })
-    }
 }
 
 impl Caller {
@@ -212,11 +203,7 @@ pub(crate) fn origin(caller: Option<&Caller>, from: Option<IpAddr>, replica: Rep
 
 /// Shortens a text to the length that the audit trail accepts.
 fn truncate(text: &mut String) {
-    let mut end = TEXT_MAX.min(text.len());
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    text.truncate(end);
+    text.truncate(text.floor_char_boundary(TEXT_MAX));
 }
 
 pub(crate) fn role_missing(role: Role, target: &RoleTarget) -> Error {

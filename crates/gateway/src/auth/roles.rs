@@ -10,7 +10,8 @@ use evermint_core::profile::Scope;
 use serde::{Deserialize, Serialize};
 
 /// The role of an operator. Each role includes those before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Role {
     /// Authenticated, without any permission.
     Known,
@@ -22,18 +23,6 @@ pub enum Role {
     Editor,
     /// Does everything, in every workspace.
     Admin,
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Known => "known",
-            Self::Reader => "reader",
-            Self::Maintainer => "maintainer",
-            Self::Editor => "editor",
-            Self::Admin => "admin",
-        })
-    }
 }
 
 /// Where a role has to be held.
@@ -187,19 +176,7 @@ impl FromStr for RoleRule {
     }
 }
 
-impl TryFrom<String> for RoleRule {
-    type Error = NotARule;
-
-    fn try_from(text: String) -> Result<Self, NotARule> {
-        text.parse()
-    }
-}
-
-impl From<RoleRule> for String {
-    fn from(rule: RoleRule) -> Self {
-        rule.to_string()
-    }
-}
+evermint_core::string_conversions!(RoleRule);
 
 impl fmt::Display for RoleRule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
