@@ -109,20 +109,14 @@ impl Actor for RevocationActor {
 
 /// Whether a change affects revocations.
 fn concerns(change: &Change) -> bool {
-    match &change.touched {
-        Touched::Everything => true,
-        Touched::Keys(keys) => keys
-            .iter()
-            .any(|key| matches!(key, Key::Revocation(_) | Key::Shard(_))),
-    }
+    change
+        .touched
+        .any(|key| matches!(key, Key::Revocation(_) | Key::Shard(_)))
 }
 
 impl RevocationState {
     fn look(&mut self, myself: &ActorRef<RevocationMsg>, change: &Change) {
-        let moved = match &change.touched {
-            Touched::Everything => true,
-            Touched::Keys(keys) => keys.iter().any(|key| matches!(key, Key::Shard(_))),
-        };
+        let moved = change.touched.any(|key| matches!(key, Key::Shard(_)));
         let ids: BTreeSet<RevocationId> = match &change.touched {
             Touched::Keys(keys) if !moved => {
                 let named = keys.iter().filter_map(|key| match key {

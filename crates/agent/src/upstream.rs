@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::cause::root_cause;
 use evermint_core::proxy::Proxies;
 use http::header::HOST;
 use http::{HeaderValue, Request, Response, Uri};
@@ -155,13 +156,4 @@ pub(crate) async fn call_over(
         }
         Err(_) => Err(UpstreamFailure::ResponseTimeout),
     }
-}
-
-/// The root cause of an error: the outer layers contain no details.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
 }

@@ -13,6 +13,7 @@ pub mod admission;
 pub mod apply;
 pub mod audit;
 pub mod bundle;
+pub mod cause;
 pub mod client;
 pub mod command;
 pub mod credential;

@@ -113,6 +113,16 @@ pub enum Touched {
     Everything,
 }
 
+impl Touched {
+    /// Whether an object with such a key may have changed.
+    pub fn any(&self, is_wanted: impl Fn(&Key) -> bool) -> bool {
+        match self {
+            Self::Keys(keys) => keys.iter().any(is_wanted),
+            Self::Everything => true,
+        }
+    }
+}
+
 /// Mints and revokes tokens at issuers.
 #[async_trait]
 pub trait Minter: Send + Sync + 'static {

@@ -387,11 +387,7 @@ fn cause(error: &reqwest::Error) -> String {
     if error.is_timeout() {
         return "no answer in time".to_owned();
     }
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cause.to_string()
+    evermint_core::cause::root_cause(error)
 }
 
 /// The error after the last attempt. Its advice is for a refusal, if there was one.

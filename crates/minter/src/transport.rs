@@ -11,13 +11,13 @@
 //! A proxy gets a `CONNECT` request and then forwards bytes, so it sees the issuer's name but not the request.
 
 use std::collections::BTreeSet;
-use std::error::Error as _;
 use std::io::Read;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use evermint_core::cause::{find_cause, root_cause};
 use evermint_core::mint::MintDeadline;
 use evermint_core::proxy::{Proxies, Proxy};
 use flate2::read::{GzDecoder, ZlibDecoder};
@@ -399,7 +399,7 @@ impl Transport {
                 }
                 Ok(answer)
             }
-            Some(Err(error)) => match not_written(&error) {
+            Some(Err(error)) => match find_cause::<NotWritten>(&error) {
                 Some(why) => Err(unsent(why.to_string())),
                 None => {
                     permit.failed();
@@ -544,26 +544,10 @@ fn unsent_by_limit(issuer: &str, limited: LimitError) -> NoAnswer {
     }
 }
 
-/// Why the body was held back, if it was.
-fn not_written(error: &reqwest::Error) -> Option<&NotWritten> {
-    let mut source = error.source();
-    while let Some(inner) = source {
-        if let Some(why) = inner.downcast_ref::<NotWritten>() {
-            return Some(why);
-        }
-        source = inner.source();
-    }
-    None
-}
-
 /// Describes an error of the HTTP client. Its own text would contain the URL.
 fn describe(issuer: &str, error: &reqwest::Error, is_unsent: bool) -> NoAnswer {
-    let mut source = error.source();
-    while let Some(inner) = source {
-        if let Some(refused) = inner.downcast_ref::<AddressRefused>() {
-            return unsent(refused.to_string());
-        }
-        source = inner.source();
+    if let Some(refused) = find_cause::<AddressRefused>(error) {
+        return unsent(refused.to_string());
     }
     let why = if error.is_timeout() && error.is_connect() {
         "the connection was not established in time".to_owned()
@@ -577,15 +561,6 @@ fn describe(issuer: &str, error: &reqwest::Error, is_unsent: bool) -> NoAnswer {
             cause: format!("no complete response from {issuer}: {why}"),
         }
     }
-}
-
-/// The text of the root cause.
-fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut inner = error;
-    while let Some(source) = inner.source() {
-        inner = source;
-    }
-    inner.to_string()
 }
 
 #[cfg(test)]

@@ -58,32 +58,23 @@ impl ProfileReader {
         if is_capable && inference.is_empty() {
             inference.push(Api::default());
         }
-        let aliases = self.parsed(&mut f, "aliases");
-        let display_name = self.text(&mut f, "display_name");
-        let description = self.text(&mut f, "description");
-        let category = self.category(&mut f);
-        let credentials = self.list(&mut f, "credentials", Self::credential);
-        let config = self.list(&mut f, "config", Self::config_key);
-        let endpoints = self.list(&mut f, "endpoints", Self::endpoint);
-        let discovery = self.discovery(&mut f);
-        let annotations = self.text_map(&mut f, "annotations");
-        let carried = self.carried(&mut f, CARRIED);
-        self.finish(f);
-        Some(Profile {
+        let profile = Profile {
             // A missing id is already reported; continue to find other problems.
             id: id.unwrap_or_else(|| ProfileId::new("unnamed").expect("a word")),
-            aliases,
-            display_name,
-            description,
-            category,
-            credentials,
-            config,
-            endpoints,
-            discovery,
+            aliases: self.parsed(&mut f, "aliases"),
+            display_name: self.text(&mut f, "display_name"),
+            description: self.text(&mut f, "description"),
+            category: self.category(&mut f),
+            credentials: self.list(&mut f, "credentials", Self::credential),
+            config: self.list(&mut f, "config", Self::config_key),
+            endpoints: self.list(&mut f, "endpoints", Self::endpoint),
+            discovery: self.discovery(&mut f),
+            annotations: self.text_map(&mut f, "annotations"),
+            carried: self.carried(&mut f, CARRIED),
             inference,
-            annotations,
-            carried,
-        })
+        };
+        self.finish(f);
+        Some(profile)
     }
 
     fn category(&mut self, f: &mut Fields<'_>) -> Category {

@@ -140,12 +140,5 @@ fn channel(
 
 /// Whether a call certainly did not reach the other side.
 pub(crate) fn was_not_sent(status: &tonic::Status) -> bool {
-    let mut cause = std::error::Error::source(status);
-    while let Some(error) = cause {
-        if error.is::<tonic::ConnectError>() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    evermint_core::cause::find_cause::<tonic::ConnectError>(status).is_some()
 }

@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result, anyhow};
 use evermint_core::command::{Command, Refusal, Reseal, RewrapDataKeys};
 use evermint_core::id::ReplicaId;
 use evermint_core::keys::{self, RESEAL_MAX, Resealed};
-use evermint_core::port::{Proposer, StateView, Touched};
+use evermint_core::port::{Proposer, StateView};
 use evermint_core::record::Key;
 use evermint_core::secret::DataKeyId;
 use evermint_core::state::State;
@@ -115,7 +115,7 @@ pub(super) async fn keep(
             change = changes.next() => change,
         };
         match change.map(|change| change.touched) {
-            Some(touched) if concerns_keys(&touched) => {
+            Some(touched) if touched.any(|key| matches!(key, Key::DataKey(_))) => {
                 let state = view.state();
                 keyring.follow(&state)?;
                 tell_if_locked_out(&keyring, &state);
@@ -126,13 +126,6 @@ pub(super) async fn keep(
                 return Ok(());
             }
         }
-    }
-}
-
-fn concerns_keys(touched: &Touched) -> bool {
-    match touched {
-        Touched::Everything => true,
-        Touched::Keys(keys) => keys.iter().any(|key| matches!(key, Key::DataKey(_))),
     }
 }
 

@@ -121,10 +121,7 @@ pub struct NotARule(String);
 
 impl RoleRule {
     fn matches(&self, value: &str) -> bool {
-        match self.value.strip_suffix('*') {
-            Some(prefix) => value.starts_with(prefix),
-            None => value == self.value,
-        }
+        evermint_core::client::matches(&self.value, value)
     }
 }
 

@@ -9,7 +9,6 @@ use evermint_core::command::{
 };
 use evermint_core::credential::{Credential, Reason, TicketEnd};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, TicketId, Workspace};
-use evermint_core::port::Touched;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::provider::Provider;
 use evermint_core::record::Key;
@@ -145,10 +144,9 @@ impl Operations {
                 let Some(change) = changes.next().await else {
                     return RotationOutcome::Due;
                 };
-                let concerns = match &change.touched {
-                    Touched::Keys(keys) => keys.contains(&Key::Credential(credential.clone())),
-                    Touched::Everything => true,
-                };
+                let concerns = change
+                    .touched
+                    .any(|key| matches!(key, Key::Credential(id) if *id == credential));
                 if concerns && change.state.meta.position > state.meta.position {
                     state = change.state;
                 }
