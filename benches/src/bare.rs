@@ -12,8 +12,8 @@ use axum::serve::ListenerExt as _;
 use bytes::Bytes;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
-use evermint_proto::v1::ready;
-use evermint_proto::v1::ready::bundles_server::{Bundles, BundlesServer};
+use evermint_proto::v1::encoded;
+use evermint_proto::v1::encoded::bundles_server::{Bundles, BundlesServer};
 use futures::{Stream, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -125,8 +125,8 @@ impl Bundles for Service {
     async fn get_bundle(
         &self,
         _: Request<v1::GetBundleRequest>,
-    ) -> Result<Response<ready::GetBundleResponse>, Status> {
-        Ok(Response::new(ready::GetBundleResponse {
+    ) -> Result<Response<encoded::GetBundleResponse>, Status> {
+        Ok(Response::new(encoded::GetBundleResponse {
             bundle: Some(self.bundle.clone()),
             staleness_ms: 0,
             server_time_ms: 0,
@@ -147,7 +147,7 @@ impl Bundles for Service {
     }
 
     type WatchBundleStream =
-        Pin<Box<dyn Stream<Item = Result<ready::WatchBundleResponse, Status>> + Send>>;
+        Pin<Box<dyn Stream<Item = Result<encoded::WatchBundleResponse, Status>> + Send>>;
 
     async fn watch_bundle(
         &self,
@@ -155,7 +155,7 @@ impl Bundles for Service {
     ) -> Result<Response<Self::WatchBundleStream>, Status> {
         let bundle = Arc::new(self.bundle.clone());
         let answers = WatchStream::new(self.generation.subscribe()).map(move |generation| {
-            Ok(ready::WatchBundleResponse {
+            Ok(encoded::WatchBundleResponse {
                 bundle: Some(bundle.as_ref().clone()),
                 staleness_ms: 0,
                 server_time_ms: 0,

@@ -24,12 +24,12 @@ use tonic_prost_build::Builder;
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Answers that carry a bundle, whose server takes it encoded.
-const READY: [&str; 2] = [
+const ENCODED: [&str; 2] = [
     "evermint.v1.GetBundleResponse",
     "evermint.v1.WatchBundleResponse",
 ];
 /// The field that is encoded beforehand.
-const READY_FIELD: &str = "bundle";
+const ENCODED_FIELD: &str = "bundle";
 /// Fields with a date whose names do not end in `at_ms`. Other fields in `_ms` are durations.
 const DATES: [&str; 4] = ["since_ms", "until_ms", "server_time_ms", "last_backup_ms"];
 
@@ -51,7 +51,7 @@ fn encoded(field: &mut FieldDescriptorProto) {
     field.proto3_optional = Some(true);
 }
 
-/// `evermint.v1`, its descriptors for reflection, and the server of ready bundles.
+/// `evermint.v1`, its descriptors for reflection, and the server of encoded bundles.
 fn public(root: &Path, out: &Path) -> Result<()> {
     let files = protos(&root.join("evermint/v1"))?;
     let mut compiler = Compiler::new([root])?;
@@ -66,7 +66,7 @@ fn public(root: &Path, out: &Path) -> Result<()> {
     let builder = json(&pool, tonic_prost_build::configure());
     generate(&pool, compiler.file_descriptor_set(), builder, out)?;
     fs::write(out.join("evermint.v1.methods.rs"), methods(&pool)?)?;
-    ready(&pool, compiler.file_descriptor_set(), &out.join("ready"))
+    encoded_bundles(&pool, compiler.file_descriptor_set(), &out.join("encoded"))
 }
 
 /// The protocol between replicas.
@@ -228,17 +228,19 @@ fn methods(pool: &DescriptorPool) -> Result<String> {
 }
 
 /// The server of `Bundles` whose answers take the bundle as bytes.
-fn ready(pool: &DescriptorPool, mut files: FileDescriptorSet, out: &Path) -> Result<()> {
+fn encoded_bundles(pool: &DescriptorPool, mut files: FileDescriptorSet, out: &Path) -> Result<()> {
     fs::create_dir_all(out)?;
     let mut builder = tonic_prost_build::configure()
         .out_dir(out)
         .build_client(false)
         .bytes(".")
-        .skip_debug(READY)
+        .skip_debug(ENCODED)
         .emit_rerun_if_changed(false);
     for message in pool.all_messages() {
         let name = message.full_name();
-        if !READY.contains(&name) && !name.ends_with("Entry") && message.parent_message().is_none()
+        if !ENCODED.contains(&name)
+            && !name.ends_with("Entry")
+            && message.parent_message().is_none()
         {
             builder =
                 builder.extern_path(format!(".{name}"), format!("crate::v1::{}", message.name()));
@@ -249,20 +251,23 @@ fn ready(pool: &DescriptorPool, mut files: FileDescriptorSet, out: &Path) -> Res
         .retain(|f| f.service.iter().any(|s| s.name() == "Bundles"));
     for message in files.file.iter_mut().flat_map(|f| &mut f.message_type) {
         let name = format!("evermint.v1.{}", message.name());
-        if READY.contains(&name.as_str()) {
+        if ENCODED.contains(&name.as_str()) {
             for field in &mut message.field {
-                if field.name() == READY_FIELD {
+                if field.name() == ENCODED_FIELD {
                     encoded(field);
                 }
             }
         }
     }
     let mut code = String::new();
-    for name in READY {
+    for name in ENCODED {
         let message = pool
             .get_message_by_name(name)
             .ok_or_else(|| format!("no message {name}"))?;
-        let secret: Vec<_> = message.get_field_by_name(READY_FIELD).into_iter().collect();
+        let secret: Vec<_> = message
+            .get_field_by_name(ENCODED_FIELD)
+            .into_iter()
+            .collect();
         redacted(&message, &secret, &mut code)?;
     }
     fs::write(out.join("evermint.v1.debug.rs"), code)?;

@@ -62,7 +62,6 @@ impl RequestValidator {
         self.errors.extend(found);
     }
 
-    /// Parses one field.
     pub(crate) fn parse<T>(&mut self, field: impl Into<String>, text: &str) -> Option<T>
     where
         T: FromStr,

@@ -29,9 +29,9 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/evermint.v1.methods.rs"));
 
     /// The server of `Bundles` whose answers take the bundle encoded, as a server keeps it.
-    pub mod ready {
-        include!(concat!(env!("OUT_DIR"), "/ready/evermint.v1.rs"));
-        include!(concat!(env!("OUT_DIR"), "/ready/evermint.v1.debug.rs"));
+    pub mod encoded {
+        include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.rs"));
+        include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.debug.rs"));
     }
 }
 

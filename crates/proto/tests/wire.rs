@@ -85,14 +85,14 @@ fn no_message_shows_a_secret_when_printed() {
         ),
         format!(
             "{:?}",
-            v1::ready::GetBundleResponse {
+            v1::encoded::GetBundleResponse {
                 bundle: Some(encoded.clone()),
                 ..Default::default()
             }
         ),
         format!(
             "{:?}",
-            v1::ready::WatchBundleResponse {
+            v1::encoded::WatchBundleResponse {
                 bundle: Some(encoded),
                 ..Default::default()
             }
@@ -106,7 +106,7 @@ fn no_message_shows_a_secret_when_printed() {
 
 #[test]
 fn a_bundle_sent_ready_is_read_as_a_bundle() {
-    let ready = v1::ready::GetBundleResponse {
+    let ready = v1::encoded::GetBundleResponse {
         bundle: Some(Bytes::from(bundle().encode_to_vec())),
         staleness_ms: 1,
         server_time_ms: 2,
@@ -120,7 +120,7 @@ fn a_bundle_sent_ready_is_read_as_a_bundle() {
     assert_eq!(read.bundle, Some(bundle()));
     assert_eq!((read.staleness_ms, read.server_time_ms), (1, 2));
 
-    let heartbeat = v1::ready::WatchBundleResponse::default();
+    let heartbeat = v1::encoded::WatchBundleResponse::default();
     let read = v1::WatchBundleResponse::decode(heartbeat.encode_to_vec().as_slice())
         .expect("the same message on the wire");
     assert_eq!(read.bundle, None);

@@ -274,7 +274,6 @@ impl Cell {
     }
 }
 
-/// A link with a query.
 fn link(path: &str, query: &[(&str, &str)]) -> String {
     let mut text = url::form_urlencoded::Serializer::for_suffix(format!("{path}?"), path.len() + 1);
     text.extend_pairs(query).finish()

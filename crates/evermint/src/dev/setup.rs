@@ -36,7 +36,6 @@ const MODEL: DemoAccount = DemoAccount {
     strategy: Strategy::OAuth2RefreshToken,
 };
 
-/// All accounts.
 pub(super) const ACCOUNTS: [DemoAccount; 2] = [
     MODEL,
     DemoAccount {

@@ -17,7 +17,6 @@ const TOKEN_MIN: usize = 16;
 /// Interval between checks of the file.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// The file with the admin token.
 pub(super) struct AdminTokenFile {
     path: PathBuf,
     /// The part of the content that is used.

@@ -99,7 +99,6 @@ impl Credentials {
 /// everything; the binary allows that on loopback only.
 #[derive(Default)]
 pub(crate) struct AuthMethods {
-    /// The admin token.
     pub(crate) admin: Option<AdminToken>,
     /// Tokens of an OpenID provider.
     pub(crate) oidc: Option<Arc<OidcVerifier>>,

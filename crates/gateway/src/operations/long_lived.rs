@@ -183,7 +183,6 @@ impl GoogleFile {
         file.strategy().map(|_| file)
     }
 
-    /// Returns the strategy.
     pub(crate) fn strategy(&self) -> Option<Strategy> {
         match self.r#type.as_str() {
             "service_account" => Some(GoogleServiceAccountJwt),
@@ -197,7 +196,6 @@ impl GoogleFile {
         }
     }
 
-    /// Returns its project.
     pub(crate) fn project(self) -> Option<String> {
         self.project_id.or(self.quota_project_id)
     }

@@ -39,7 +39,6 @@ const CHECK: Duration = Duration::from_secs(10);
 /// The material that a mint can replace.
 const REFRESH_TOKEN: &str = "refresh_token";
 
-/// A provider to create.
 pub(crate) struct NewProvider {
     pub(crate) name: Name,
     /// The id or an alias of a profile.

@@ -7,8 +7,8 @@ use evermint_core::credential::NotEarly;
 use evermint_core::id::{Generation, Position};
 use evermint_core::time::millis;
 use evermint_proto::v1;
-use evermint_proto::v1::ready;
-use evermint_proto::v1::ready::bundles_server::Bundles;
+use evermint_proto::v1::encoded;
+use evermint_proto::v1::encoded::bundles_server::Bundles;
 use evermint_proto::v1::report_token_response::Outcome;
 use futures::Stream;
 use tonic::{Request, Response, Status};
@@ -24,7 +24,7 @@ impl Bundles for Services {
     async fn get_bundle(
         &self,
         request: Request<v1::GetBundleRequest>,
-    ) -> Result<Response<ready::GetBundleResponse>, Status> {
+    ) -> Result<Response<encoded::GetBundleResponse>, Status> {
         let (call, request) = open(request)?;
         let sandbox = sandbox(&call, &request.sandbox, &request.workspace)?;
         let wanted = BundleRequest {
@@ -36,7 +36,7 @@ impl Bundles for Services {
             .operations
             .read_bundle(&call, sandbox.as_ref(), wanted)
             .await?;
-        Ok(Response::new(ready::GetBundleResponse {
+        Ok(Response::new(encoded::GetBundleResponse {
             bundle: Some(read.bundle.bytes.clone()),
             staleness_ms: millis(read.staleness),
             server_time_ms: read.now.0,
@@ -104,10 +104,10 @@ impl Bundles for Services {
 
 /// The messages to a watcher.
 pub(crate) type BundleStream =
-    Pin<Box<dyn Stream<Item = Result<ready::WatchBundleResponse, Status>> + Send>>;
+    Pin<Box<dyn Stream<Item = Result<encoded::WatchBundleResponse, Status>> + Send>>;
 
-fn encode_update(update: &BundleUpdate) -> ready::WatchBundleResponse {
-    ready::WatchBundleResponse {
+fn encode_update(update: &BundleUpdate) -> encoded::WatchBundleResponse {
+    encoded::WatchBundleResponse {
         bundle: update.bundle.as_ref().map(|bundle| bundle.bytes.clone()),
         staleness_ms: millis(update.staleness),
         server_time_ms: update.now.0,

@@ -227,7 +227,7 @@ fn told(
     }
 }
 
-async fn next(stream: &mut BundleStream) -> Result<ready::WatchBundleResponse, Status> {
+async fn next(stream: &mut BundleStream) -> Result<encoded::WatchBundleResponse, Status> {
     tokio::time::timeout(HOUR, stream.next())
         .await
         .expect("something comes within an hour")
