@@ -43,6 +43,11 @@ impl Finding {
             error: FieldError::new(field, message.to_string()),
         }
     }
+
+    pub(crate) fn at(mut self, line: usize) -> Self {
+        self.line = Some(line);
+        self
+    }
 }
 
 impl fmt::Display for Finding {

@@ -6,6 +6,7 @@
 //! have the same field.
 
 pub mod builtin;
+mod fields;
 mod finding;
 pub mod lint;
 pub mod read;

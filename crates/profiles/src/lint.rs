@@ -10,6 +10,7 @@ use evermint_core::profile::{
 };
 use evermint_core::strategy::Strategy;
 
+use crate::fields::join;
 use crate::finding::{Finding, Severity};
 use crate::write::{YamlTree, tree};
 
@@ -58,15 +59,12 @@ impl<'p> Lint<'p> {
     /// Checks the size of every text and list.
     fn texts(&mut self, path: &str, tree: &YamlTree) {
         match tree {
-            YamlTree::Text(text) if text.len() > limit::TEXT => {
-                let (got, max) = (text.len(), limit::TEXT);
-                self.error(
-                    path,
-                    format!("is {got} bytes long; at most {max} are allowed"),
-                );
-            }
             YamlTree::Text(text) => {
-                if let Some(found) = text.chars().find(|c| c.is_control() && *c != '\n') {
+                let (got, max) = (text.len(), limit::TEXT);
+                if got > max {
+                    let problem = format!("is {got} bytes long; at most {max} are allowed");
+                    self.error(path, problem);
+                } else if let Some(found) = text.chars().find(|c| c.is_control() && *c != '\n') {
                     self.error(path, format!("contains {found:?}, which is not allowed"));
                 }
             }
@@ -80,11 +78,7 @@ impl<'p> Lint<'p> {
                 self.count(path, entries.len());
                 for (key, value) in entries {
                     let shown: String = key.chars().take(64).collect();
-                    let path = match path {
-                        "" => shown,
-                        path => format!("{path}.{shown}"),
-                    };
-                    self.texts(&path, value);
+                    self.texts(&join(path, &shown), value);
                 }
             }
             YamlTree::Json(value) => {
@@ -107,6 +101,15 @@ impl<'p> Lint<'p> {
         }
     }
 
+    /// Checks that the name of the item at `path` is neither empty nor among the `used` ones.
+    fn name(&mut self, path: &str, name: &'p str, used: &mut BTreeSet<&'p str>, twice: &str) {
+        if name.trim().is_empty() {
+            self.error(format!("{path}.name"), "is missing");
+        } else if !used.insert(name) {
+            self.error(format!("{path}.name"), twice);
+        }
+    }
+
     fn names(&mut self) {
         let kebab = |id: &str| !id.starts_with('-') && !id.ends_with('-') && !id.contains("--");
         if !kebab(self.profile.id.as_str()) {
@@ -125,11 +128,8 @@ impl<'p> Lint<'p> {
         let mut keys = BTreeSet::new();
         for (i, credential) in self.profile.credentials.iter().enumerate() {
             let path = format!("credentials[{i}]");
-            if credential.name.trim().is_empty() {
-                self.error(format!("{path}.name"), "is missing");
-            } else if !names.insert(&credential.name) {
-                self.error(format!("{path}.name"), "is the name of another credential");
-            }
+            let twice = "is the name of another credential";
+            self.name(&path, &credential.name, &mut names, twice);
             if credential.env_vars.is_empty() && credential.token_grant.is_none() {
                 self.error(
                     format!("{path}.env_vars"),
@@ -190,11 +190,8 @@ impl<'p> Lint<'p> {
     fn auth(&mut self, path: &str, auth: &Auth) {
         let (field, is_good, problem) = match auth {
             Auth::Unspecified | Auth::Basic { .. } => return,
-            Auth::Bearer { header } => {
-                let is_good = header.is_empty() || is_token(header);
-                ("header_name", is_good, "must be the name of a header")
-            }
-            Auth::Header { name, .. } => (
+            Auth::Bearer { header } if header.is_empty() => return,
+            Auth::Bearer { header: name } | Auth::Header { name, .. } => (
                 "header_name",
                 is_token(name),
                 "must be the name of a header",
@@ -215,23 +212,13 @@ impl<'p> Lint<'p> {
         let mut names = BTreeSet::new();
         for (i, material) in spec.material.iter().enumerate() {
             let path = format!("{path}.material[{i}]");
-            if material.name.trim().is_empty() {
-                self.error(format!("{path}.name"), "is missing");
-            } else if !names.insert(&material.name) {
-                self.error(
-                    format!("{path}.name"),
-                    "is already the name of another material",
-                );
-            }
-            if material.secret && material.default.is_some() {
+            let twice = "is already the name of another material";
+            self.name(&path, &material.name, &mut names, twice);
+            let default = material.default.as_deref();
+            if material.secret && default.is_some() {
                 self.error(format!("{path}.default"), "is not allowed for a secret");
             }
-            self.default(
-                &path,
-                material.required,
-                &material.format,
-                material.default.as_deref(),
-            );
+            self.default(&path, material.required, &material.format, default);
         }
         let mut sources = self.config_sources();
         let public = spec.material.iter().filter(|m| !m.secret);
@@ -281,19 +268,13 @@ impl<'p> Lint<'p> {
             self.warn(format!("{path}.login_idle_days"), late);
         }
         for (output, name) in &spec.outputs {
+            let target = match self.profile.credential(name) {
+                None => format!("{name:?}, which is not a credential of this profile"),
+                Some(_) if *name == credential.name => "the credential itself".to_owned(),
+                Some(_) => continue,
+            };
             let field = format!("{path}.additional_outputs");
-            match self.profile.credential(name) {
-                None => self.error(
-                    field,
-                    format!(
-                        "assigns {output} to {name:?}, which is not a credential of this profile"
-                    ),
-                ),
-                Some(_) if *name == credential.name => {
-                    self.error(field, format!("assigns {output} to the credential itself"));
-                }
-                Some(_) => {}
-            }
+            self.error(field, format!("assigns {output} to {target}"));
         }
         if let (Some(before), Some(max)) = (spec.refresh_before_secs, spec.max_lifetime_secs)
             && before >= max
@@ -323,11 +304,8 @@ impl<'p> Lint<'p> {
         for (i, key) in self.profile.config.iter().enumerate() {
             let path = format!("config[{i}]");
             for name in std::iter::once(&key.name).chain(&key.aliases) {
-                if name.trim().is_empty() {
-                    self.error(format!("{path}.name"), "is missing");
-                } else if !names.insert(name) {
-                    self.error(format!("{path}.name"), format!("{name:?} is already used"));
-                }
+                let twice = format!("{name:?} is already used");
+                self.name(&path, name, &mut names, &twice);
             }
             self.default(&path, key.required, &key.format, key.default.as_deref());
         }
@@ -385,15 +363,11 @@ impl<'p> Lint<'p> {
     fn api(&mut self, path: &str, api: &Api) {
         self.auth(path, &api.auth);
         let sources = self.config_sources();
-        for name in api
-            .when
-            .keys()
-            .filter(|name| !sources.contains_key(name.as_str()))
-        {
-            self.error(
-                format!("{path}.when"),
-                format!("contains {name:?}, which is not a config key"),
-            );
+        for name in api.when.keys() {
+            if !sources.contains_key(name.as_str()) {
+                let problem = format!("contains {name:?}, which is not a config key");
+                self.error(format!("{path}.when"), problem);
+            }
         }
         if !api.base_url.is_empty() {
             self.url(&format!("{path}.base_url"), &api.base_url, &sources);
@@ -404,11 +378,8 @@ impl<'p> Lint<'p> {
                 "are missing; agents cannot select a route by protocol",
             );
         }
-        if api
-            .request_path
-            .as_deref()
-            .is_some_and(|p| p.contains(['?', '#', ' ']))
-        {
+        let request_path = api.request_path.as_deref().unwrap_or_default();
+        if request_path.contains(['?', '#', ' ']) {
             self.error(format!("{path}.request_path"), "must be a path");
         }
         for name in api.headers.keys().chain(&api.passthrough_headers) {
@@ -431,13 +402,11 @@ impl<'p> Lint<'p> {
             return;
         }
         let pieces = pieces(template).unwrap_or_default();
-        let last = pieces
-            .iter()
-            .rposition(|p| matches!(p, Piece::Placeholder(_, true)));
-        let Some(last) = last else { return };
-        let Piece::Placeholder(name, _) = pieces[last] else {
-            return;
-        };
+        let last = pieces.iter().enumerate().rev().find_map(|(i, p)| match p {
+            Piece::Placeholder(name, true) => Some((i, *name)),
+            _ => None,
+        });
+        let Some((last, name)) = last else { return };
         let rest = match pieces.get(last + 1) {
             Some(Piece::Text(rest)) => rest.split('/').next().unwrap_or(""),
             _ => "",
@@ -452,13 +421,7 @@ impl<'p> Lint<'p> {
 
     /// The template with a sample value for each placeholder.
     fn template(&mut self, field: &str, template: &str, sources: &Sources<'_>) -> Option<String> {
-        let pieces = match pieces(template) {
-            Ok(pieces) => pieces,
-            Err(error) => {
-                self.error(field, error);
-                return None;
-            }
-        };
+        let pieces = pieces(template).map_err(|e| self.error(field, e)).ok()?;
         let mut sample = String::new();
         for piece in pieces {
             match piece {

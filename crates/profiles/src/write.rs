@@ -1,5 +1,7 @@
 //! Writes a profile as YAML that [`read`](crate::read()) converts back to the same profile.
 
+use std::collections::BTreeMap;
+
 use evermint_core::profile::{
     Api, Auth, ConfigKey, Endpoint, Format, MaterialSpec, Profile, ProfileCredential, RefreshSpec,
     TokenGrant, TokenUrl,
@@ -46,15 +48,19 @@ impl Serialize for YamlTree {
 #[derive(Default)]
 struct YamlMapping(Vec<(String, YamlTree)>);
 
+fn mapping<T>(item: T, write: impl Fn(&mut YamlMapping, T)) -> YamlTree {
+    let mut entries = YamlMapping::default();
+    write(&mut entries, item);
+    YamlTree::Map(entries.0)
+}
+
 impl YamlMapping {
     fn put(&mut self, name: &str, tree: YamlTree) {
         self.0.push((name.to_owned(), tree));
     }
 
     fn text(&mut self, name: &str, text: &str) {
-        if !text.is_empty() {
-            self.put(name, YamlTree::Text(text.to_owned()));
-        }
+        self.maybe(name, Some(text).filter(|text| !text.is_empty()));
     }
 
     fn maybe(&mut self, name: &str, text: Option<&str>) {
@@ -69,32 +75,30 @@ impl YamlMapping {
         }
     }
 
-    fn number(&mut self, name: &str, number: Option<u64>) {
+    fn number(&mut self, name: &str, number: Option<impl Into<u64>>) {
         if let Some(number) = number {
-            self.put(name, YamlTree::Number(number));
+            self.put(name, YamlTree::Number(number.into()));
         }
     }
 
-    fn texts(&mut self, name: &str, texts: impl IntoIterator<Item = impl ToString>) {
-        let texts = texts
-            .into_iter()
-            .map(|text| YamlTree::Text(text.to_string()));
-        self.list(name, texts.collect());
-    }
-
-    fn list(&mut self, name: &str, items: Vec<YamlTree>) {
+    fn list<T>(&mut self, name: &str, items: &[T], tree: impl Fn(&T) -> YamlTree) {
         if !items.is_empty() {
-            self.put(name, YamlTree::List(items));
+            self.put(name, YamlTree::List(items.iter().map(tree).collect()));
         }
     }
 
-    fn map<'a>(&mut self, name: &str, map: impl IntoIterator<Item = (&'a String, &'a String)>) {
-        let entries: Vec<_> = map
-            .into_iter()
-            .map(|(key, value)| (key.clone(), YamlTree::Text(value.clone())))
-            .collect();
-        if !entries.is_empty() {
-            self.put(name, YamlTree::Map(entries));
+    fn texts(&mut self, name: &str, texts: &[impl ToString]) {
+        self.list(name, texts, |text| YamlTree::Text(text.to_string()));
+    }
+
+    fn mappings<T>(&mut self, name: &str, items: &[T], write: fn(&mut Self, &T)) {
+        self.list(name, items, |item| mapping(item, write));
+    }
+
+    fn map<T: Clone>(&mut self, name: &str, map: &BTreeMap<String, T>, tree: fn(T) -> YamlTree) {
+        if !map.is_empty() {
+            let entries = map.iter().map(|(k, v)| (k.clone(), tree(v.clone())));
+            self.put(name, YamlTree::Map(entries.collect()));
         }
     }
 
@@ -130,10 +134,7 @@ impl YamlMapping {
             Format::Host => "host",
             Format::Url => "url",
             Format::Integer => "integer",
-            Format::OneOf(all) => {
-                self.texts("one_of", all);
-                return;
-            }
+            Format::OneOf(all) => return self.texts("one_of", all),
         };
         self.text("format", name);
     }
@@ -146,57 +147,45 @@ pub(crate) fn tree(profile: &Profile) -> YamlTree {
     e.text("display_name", &profile.display_name);
     e.text("description", &profile.description);
     e.text("category", profile.category.as_str());
-    e.list(
-        "credentials",
-        profile.credentials.iter().map(credential).collect(),
-    );
-    e.list("config", profile.config.iter().map(config_key).collect());
-    e.list(
-        "endpoints",
-        profile.endpoints.iter().map(endpoint).collect(),
-    );
+    e.mappings("credentials", &profile.credentials, credential);
+    e.mappings("config", &profile.config, config_key);
+    e.mappings("endpoints", &profile.endpoints, endpoint);
     let mut discovery = YamlMapping::default();
     discovery.texts("credentials", &profile.discovery.credentials);
-    let files = profile.discovery.files.iter().map(|file| {
-        let mut e = YamlMapping::default();
+    discovery.mappings("files", &profile.discovery.files, |e, file| {
         e.text("env_var", &file.env_var);
         e.text("path", &file.path);
         e.text("kind", &file.kind);
-        YamlTree::Map(e.0)
     });
-    discovery.list("files", files.collect());
     if !discovery.0.is_empty() {
         e.put("discovery", YamlTree::Map(discovery.0));
     }
     if profile.inference == [Api::default()] {
         e.flag("inference_capable", true);
     } else {
-        e.list("inference", profile.inference.iter().map(api).collect());
+        e.mappings("inference", &profile.inference, api);
     }
-    e.map("annotations", &profile.annotations);
+    e.map("annotations", &profile.annotations, YamlTree::Text);
     e.carried(&profile.carried);
     YamlTree::Map(e.0)
 }
 
-fn credential(credential: &ProfileCredential) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn credential(e: &mut YamlMapping, credential: &ProfileCredential) {
     e.text("name", &credential.name);
     e.text("description", &credential.description);
     e.texts("env_vars", &credential.env_vars);
     e.flag("required", credential.required);
     e.auth(&credential.auth);
     match credential.refresh.as_slice() {
-        [one] => e.put("refresh", refresh(one)),
-        many => e.list("refresh", many.iter().map(refresh).collect()),
+        [one] => e.put("refresh", mapping(one, refresh)),
+        many => e.mappings("refresh", many, refresh),
     }
     if let Some(grant) = &credential.token_grant {
-        e.put("token_grant", token_grant(grant));
+        e.put("token_grant", mapping(grant, token_grant));
     }
-    YamlTree::Map(e.0)
 }
 
-fn refresh(spec: &RefreshSpec) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn refresh(e: &mut YamlMapping, spec: &RefreshSpec) {
     e.text("strategy", spec.strategy.as_str());
     match &spec.token_url {
         TokenUrl::None => {}
@@ -204,14 +193,12 @@ fn refresh(spec: &RefreshSpec) -> YamlTree {
         TokenUrl::Template(url) => e.text("token_url", url),
     }
     e.texts("scopes", &spec.scopes);
-    e.list("material", spec.material.iter().map(material).collect());
-    let outputs = spec.outputs.iter().map(|(output, credential)| {
-        let mut e = YamlMapping::default();
+    e.mappings("material", &spec.material, material);
+    let outputs: Vec<_> = spec.outputs.iter().collect();
+    e.mappings("additional_outputs", &outputs, |e, (output, credential)| {
         e.text("output", output);
         e.text("credential", credential);
-        YamlTree::Map(e.0)
     });
-    e.list("additional_outputs", outputs.collect());
     e.number("refresh_before_seconds", spec.refresh_before_secs);
     e.number("not_before_seconds", spec.not_before_secs);
     e.number("max_lifetime_seconds", spec.max_lifetime_secs);
@@ -230,16 +217,11 @@ fn refresh(spec: &RefreshSpec) -> YamlTree {
         &spec.device_authorization_endpoint,
     );
     e.texts("authorization_scopes", &spec.authorization_scopes);
-    e.number("login_idle_days", spec.login_idle_days.map(u64::from));
-    e.number(
-        "login_lifetime_days",
-        spec.login_lifetime_days.map(u64::from),
-    );
-    YamlTree::Map(e.0)
+    e.number("login_idle_days", spec.login_idle_days);
+    e.number("login_lifetime_days", spec.login_lifetime_days);
 }
 
-fn material(material: &MaterialSpec) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn material(e: &mut YamlMapping, material: &MaterialSpec) {
     e.text("name", &material.name);
     e.texts("aliases", &material.aliases);
     e.text("description", &material.description);
@@ -247,11 +229,9 @@ fn material(material: &MaterialSpec) -> YamlTree {
     e.flag("secret", material.secret);
     e.format(&material.format);
     e.maybe("default", material.default.as_deref());
-    YamlTree::Map(e.0)
 }
 
-fn config_key(key: &ConfigKey) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn config_key(e: &mut YamlMapping, key: &ConfigKey) {
     e.text("name", &key.name);
     e.texts("aliases", &key.aliases);
     e.text("description", &key.description);
@@ -259,18 +239,14 @@ fn config_key(key: &ConfigKey) -> YamlTree {
     e.format(&key.format);
     e.maybe("default", key.default.as_deref());
     e.texts("env_vars", &key.env_vars);
-    YamlTree::Map(e.0)
 }
 
-fn endpoint(endpoint: &Endpoint) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn endpoint(e: &mut YamlMapping, endpoint: &Endpoint) {
     e.text("host", &endpoint.host);
+    let number = |n: &u16| YamlTree::Number(u64::from(*n));
     match endpoint.ports.as_slice() {
-        [port] => e.number("port", Some(u64::from(*port))),
-        ports => {
-            let ports = ports.iter().map(|port| YamlTree::Number(u64::from(*port)));
-            e.list("ports", ports.collect());
-        }
+        [port] => e.put("port", number(port)),
+        ports => e.list("ports", ports, number),
     }
     e.text("path", &endpoint.path);
     e.text("protocol", &endpoint.protocol);
@@ -283,58 +259,39 @@ fn endpoint(endpoint: &Endpoint) -> YamlTree {
     e.flag("websocket_credential_rewrite", endpoint.websocket_rewrite);
     e.flag("request_body_credential_rewrite", endpoint.body_rewrite);
     e.flag("allow_uninspected_credentials", endpoint.uninspected);
-    let statuses = endpoint.refused_statuses.iter().copied();
-    let statuses = statuses.map(|status| YamlTree::Number(status.into()));
-    e.list("refused_statuses", statuses.collect());
+    e.list("refused_statuses", &endpoint.refused_statuses, number);
     e.carried(&endpoint.policy);
-    YamlTree::Map(e.0)
 }
 
-fn api(api: &Api) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn api(e: &mut YamlMapping, api: &Api) {
     e.texts("models", &api.models);
-    let when = api.when.iter().map(|(name, values)| {
-        let values = values.iter().map(|value| YamlTree::Text(value.clone()));
-        (name.clone(), YamlTree::List(values.collect()))
+    e.map("when", &api.when, |values| {
+        YamlTree::List(values.into_iter().map(YamlTree::Text).collect())
     });
-    let when: Vec<_> = when.collect();
-    if !when.is_empty() {
-        e.put("when", YamlTree::Map(when));
-    }
     e.text("base_url", &api.base_url);
     e.texts("base_url_from", &api.base_url_from);
     e.texts("protocols", &api.protocols);
     e.auth(&api.auth);
-    e.map("headers", &api.headers);
+    e.map("headers", &api.headers, YamlTree::Text);
     e.texts("passthrough_headers", &api.passthrough_headers);
     e.flag("model_in_path", api.model_in_path);
     e.maybe("request_path", api.request_path.as_deref());
     e.text("default_model", &api.default_model);
-    YamlTree::Map(e.0)
 }
 
-fn token_grant(grant: &TokenGrant) -> YamlTree {
-    let mut e = YamlMapping::default();
+fn token_grant(e: &mut YamlMapping, grant: &TokenGrant) {
     e.text("token_endpoint", &grant.token_endpoint);
     e.text("audience", &grant.audience);
     e.text("jwt_svid_audience", &grant.jwt_svid_audience);
     e.text("client_assertion_type", &grant.client_assertion_type);
     e.texts("scopes", &grant.scopes);
-    e.number(
-        "cache_ttl_seconds",
-        u64::try_from(grant.cache_ttl_seconds)
-            .ok()
-            .filter(|n| *n > 0),
-    );
-    let overrides = grant.audience_overrides.iter().map(|one| {
-        let mut e = YamlMapping::default();
+    let ttl = u64::try_from(grant.cache_ttl_seconds).ok();
+    e.number("cache_ttl_seconds", ttl.filter(|n| *n > 0));
+    e.mappings("audience_overrides", &grant.audience_overrides, |e, one| {
         e.text("host", &one.host);
         e.number("port", (one.port != 0).then_some(u64::from(one.port)));
         e.text("path", &one.path);
         e.text("audience", &one.audience);
         e.texts("scopes", &one.scopes);
-        YamlTree::Map(e.0)
     });
-    e.list("audience_overrides", overrides.collect());
-    YamlTree::Map(e.0)
 }

@@ -4,7 +4,7 @@
 //! Anchors, aliases and tags are rejected, because a short text with them can expand to a very large one.
 //! Scalars stay text; the reader converts them.
 
-use saphyr_parser::{Event, Parser, ScalarStyle, Span};
+use saphyr_parser::{Event, Parser, ScalarStyle};
 
 use crate::finding::{Finding, Severity};
 
@@ -54,8 +54,15 @@ pub struct YamlKey {
 impl YamlNode {
     /// Whether the value is missing (`key:`) or null.
     pub fn is_null(&self) -> bool {
-        matches!(&self.value, YamlValue::Scalar { text, quoted: false }
-            if matches!(text.as_str(), "" | "~" | "null" | "Null" | "NULL"))
+        matches!(self.unquoted(), Some("" | "~" | "null" | "Null" | "NULL"))
+    }
+
+    /// The text of a scalar that may be a number, a boolean or null.
+    pub(crate) fn unquoted(&self) -> Option<&str> {
+        match &self.value {
+            YamlValue::Scalar { text, quoted } if !quoted => Some(text),
+            _ => None,
+        }
     }
 }
 
@@ -70,16 +77,11 @@ enum Open {
 /// # Errors
 /// The first syntax error or exceeded limit.
 pub fn documents(text: &str) -> Result<Vec<YamlNode>, Finding> {
-    let refuse = |line: Option<usize>, message: String| Finding {
-        line,
-        ..Finding::new(Severity::Error, "", message)
-    };
-    if text.len() > TEXT_MAX {
-        let message = format!(
-            "is {} bytes long; at most {TEXT_MAX} are allowed",
-            text.len()
-        );
-        return Err(refuse(None, message));
+    let refuse = |message: &str| Finding::new(Severity::Error, "", message);
+    let got = text.len();
+    if got > TEXT_MAX {
+        let message = format!("is {got} bytes long; at most {TEXT_MAX} are allowed");
+        return Err(refuse(&message));
     }
     let mut documents = Vec::new();
     let mut stack: Vec<Open> = Vec::new();
@@ -87,13 +89,10 @@ pub fn documents(text: &str) -> Result<Vec<YamlNode>, Finding> {
     let mut parser = Parser::new_from_str(text);
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| {
-            refuse(
-                Some(error.marker().line()),
-                format!("is not valid YAML: {}", error.info()),
-            )
+            refuse(&format!("is not valid YAML: {}", error.info())).at(error.marker().line())
         })?;
-        let line = line_of(&span);
-        let refuse = |message: &str| refuse(Some(line), message.to_owned());
+        let line = span.start.line();
+        let refuse = |message: &str| refuse(message).at(line);
         nodes += 1;
         if nodes > NODES_MAX {
             return Err(refuse("has too many values"));
@@ -102,12 +101,11 @@ pub fn documents(text: &str) -> Result<Vec<YamlNode>, Finding> {
             Event::Alias(_) => {
                 return Err(refuse("contains an alias (*name), which is not allowed"));
             }
-            Event::Scalar(_, _, anchor, ref tag) | Event::SequenceStart(anchor, ref tag)
+            Event::Scalar(_, _, anchor, ref tag)
+            | Event::SequenceStart(anchor, ref tag)
+            | Event::MappingStart(anchor, ref tag)
                 if anchor != 0 || tag.is_some() =>
             {
-                return Err(refuse(MARKED));
-            }
-            Event::MappingStart(anchor, ref tag) if anchor != 0 || tag.is_some() => {
                 return Err(refuse(MARKED));
             }
             Event::SequenceStart(..) => {
@@ -163,20 +161,11 @@ pub fn documents(text: &str) -> Result<Vec<YamlNode>, Finding> {
 const MARKED: &str = "contains an anchor (&name) or a tag (!name), which is not allowed";
 
 fn close(open: Open) -> YamlNode {
-    match open {
-        Open::List(line, items) => YamlNode {
-            line,
-            value: YamlValue::List(items),
-        },
-        Open::Map(line, entries, _) => YamlNode {
-            line,
-            value: YamlValue::Map(entries),
-        },
-    }
-}
-
-fn line_of(span: &Span) -> usize {
-    span.start.line()
+    let (line, value) = match open {
+        Open::List(line, items) => (line, YamlValue::List(items)),
+        Open::Map(line, entries, _) => (line, YamlValue::Map(entries)),
+    };
+    YamlNode { line, value }
 }
 
 #[cfg(test)]
