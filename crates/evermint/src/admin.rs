@@ -83,7 +83,6 @@ impl Admin {
         })
     }
 
-    /// The address of the listener.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
@@ -98,24 +97,16 @@ impl Admin {
 type ObservedReplica = State<ObservedSlot>;
 
 async fn ready(State(replica): ObservedReplica) -> Response {
-    answer(
-        replica
-            .get()
-            .ok_or("starting".to_owned())
-            .and_then(Observed::serves),
-    )
+    answer(replica.get().map(Observed::serves))
 }
 
 async fn healthy(State(replica): ObservedReplica) -> Response {
-    let replica = replica.get().ok_or("starting".to_owned());
-    answer(replica.and_then(|replica| {
-        replica.serves()?;
-        replica.writes()
-    }))
+    answer(replica.get().map(|r| r.serves().and_then(|()| r.writes())))
 }
 
-fn answer(result: Result<(), String>) -> Response {
-    match result {
+/// The result is `None` while the replica starts.
+fn answer(result: Option<Result<(), String>>) -> Response {
+    match result.unwrap_or_else(|| Err("starting".to_owned())) {
         Ok(()) => "ok\n".into_response(),
         Err(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem + "\n").into_response(),
     }
@@ -130,7 +121,7 @@ async fn metrics(State(replica): ObservedReplica) -> Response {
             text,
         )
             .into_response(),
-        Ok(None) => answer(Err("starting".to_owned())),
+        Ok(None) => answer(None),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }

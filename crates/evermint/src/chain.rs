@@ -64,8 +64,9 @@ impl RecordChain {
         let Some(Ok(number)) = number else {
             return Err("a record has no number".to_owned());
         };
-        let before = parse(&line.previous).ok_or_else(|| no_digest(number))?;
-        let own = parse(&line.digest).ok_or_else(|| no_digest(number))?;
+        let no_digest = || format!("record {number} has no digest");
+        let before = parse(&line.previous).ok_or_else(no_digest)?;
+        let own = parse(&line.digest).ok_or_else(no_digest)?;
         if digest(&before, &line.fields) != own {
             return Err(format!("record {number} was changed"));
         }
@@ -103,10 +104,6 @@ impl Chains {
             Some(other) => Err(format!("there is no trail {other:?}")),
         }
     }
-}
-
-fn no_digest(number: u64) -> String {
-    format!("record {number} has no digest")
 }
 
 fn parse(text: &str) -> Option<AuditDigest> {

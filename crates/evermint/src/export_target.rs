@@ -1,20 +1,22 @@
 //! The target to which a replica exports its audit records.
 
-use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
 /// A path, `unix:PATH` or `tcp:HOST:PORT`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, derive_more::Display, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum ExportTarget {
     /// A file, which is opened for each batch, because it may be rotated.
+    #[display("{}", _0.display())]
     File(PathBuf),
     /// A Unix socket.
+    #[display("unix:{}", _0.display())]
     Unix(PathBuf),
     /// A TCP connection, in plain text.
+    #[display("tcp:{_0}")]
     Tcp(String),
 }
 
@@ -34,16 +36,6 @@ impl FromStr for ExportTarget {
 }
 
 evermint_core::string_conversions!(ExportTarget);
-
-impl fmt::Display for ExportTarget {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(path) => path.display().fmt(f),
-            Self::Unix(path) => write!(f, "unix:{}", path.display()),
-            Self::Tcp(address) => write!(f, "tcp:{address}"),
-        }
-    }
-}
 
 #[cfg(test)]
 mod tests {

@@ -24,10 +24,7 @@ pub fn read(rules: &[ProxyRule], credentials: Option<&Path>) -> Result<Proxies> 
 
 /// The proxies of the environment, if there are any. For commands that operators run.
 pub fn of_environment() -> Proxies {
-    let rule = "environment"
-        .parse()
-        .into_iter()
-        .collect::<Vec<ProxyRule>>();
+    let rule = Vec::<ProxyRule>::from_iter("environment".parse());
     Proxies::new(&rule, None, variable).unwrap_or_default()
 }
 

@@ -96,21 +96,15 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
         }
     };
     match failure {
-        Some(failure) => Err(failure),
-        None if drained => {
-            tracing::info!("replica stopped");
-            Ok(ExitCode::SUCCESS)
-        }
-        None => {
-            tracing::warn!(
-                "replica stopped with mints in flight; it settles them when it starts again"
-            );
-            Ok(ExitCode::SUCCESS)
-        }
+        Some(failure) => return Err(failure),
+        None if drained => tracing::info!("replica stopped"),
+        None => tracing::warn!(
+            "replica stopped with mints in flight; it settles them when it starts again"
+        ),
     }
+    Ok(ExitCode::SUCCESS)
 }
 
-/// Writes logs to standard error.
 pub fn log_to_stderr(format: LogFormat, filter: &str) -> Result<()> {
     let filter = EnvFilter::try_new(filter)
         .map_err(|error| usage(format!("log_filter {filter:?}: {error}")))?;

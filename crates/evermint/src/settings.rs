@@ -445,20 +445,13 @@ impl Settings {
         self.cluster
             .validate()
             .map_err(|error| usage(format!("cluster settings: {error}")))?;
-        self.check_start()?;
-        self.check_network()
-    }
-
-    /// Whether the settings say how the cluster starts.
-    fn check_start(&self) -> Result<()> {
-        let problem = match self.bootstrap_expect {
-            Some(0) => "bootstrap_expect must be at least 1",
-            Some(_) if self.peers.is_empty() => {
-                "bootstrap_expect needs peers: the addresses of all replicas"
-            }
-            Some(_) | None => return Ok(()),
-        };
-        Err(usage(problem))
+        match self.bootstrap_expect {
+            Some(0) => Err(usage("bootstrap_expect must be at least 1")),
+            Some(_) if self.peers.is_empty() => Err(usage(
+                "bootstrap_expect needs peers: the addresses of all replicas",
+            )),
+            Some(_) | None => self.check_network(),
+        }
     }
 
     /// Authentication between replicas.
@@ -501,12 +494,9 @@ impl Settings {
         let network = self.insecure_network && TEST_BUILD;
         let is_admitted =
             |address: &SocketAddr| network || self.insecure_loopback && address.ip().is_loopback();
-        let found: Vec<String> = self
-            .exposed()
-            .into_iter()
-            .filter(|(address, _)| !is_admitted(address))
-            .map(|(_, what)| what)
-            .collect();
+        let mut exposed = self.exposed();
+        exposed.retain(|(address, _)| !is_admitted(address));
+        let found: Vec<String> = exposed.into_iter().map(|(_, what)| what).collect();
         if found.is_empty() {
             return Ok(());
         }
@@ -542,9 +532,8 @@ fn read(path: &Path) -> Result<Layer> {
 
 /// Parses a file: `[api] listen` and `api_listen` are the same setting.
 fn parse(text: &str) -> Result<Layer> {
-    let table: toml::Table = text
-        .parse()
-        .map_err(|error: toml::de::Error| usage(error.to_string().trim_end().to_owned()))?;
+    let invalid = |error: toml::de::Error| usage(error.to_string().trim_end());
+    let table: toml::Table = text.parse().map_err(invalid)?;
     let mut flat = toml::Table::new();
     for (key, value) in table {
         match value {
@@ -561,16 +550,11 @@ fn parse(text: &str) -> Result<Layer> {
                 flat.insert(key, cluster);
             }
             toml::Value::Table(_) => return Err(unknown(&format!("section [{key}]"))),
-            value => {
-                if !NAMES.contains(&key.as_str()) {
-                    return Err(unknown(&key));
-                }
-                flat.insert(key, value);
-            }
+            _ if !NAMES.contains(&key.as_str()) => return Err(unknown(&key)),
+            value => drop(flat.insert(key, value)),
         }
     }
-    flat.try_into()
-        .map_err(|error: toml::de::Error| usage(error.to_string().trim_end().to_owned()))
+    flat.try_into().map_err(invalid)
 }
 
 /// Reads the settings of the cluster, which have the same form in `evermint cluster settings set`.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
-use evermint_core::command::{Command, CommitMint, FailMint, GrantTicket};
+use evermint_core::command::Command;
 use evermint_core::credential::{Settled, TicketEnd};
 use evermint_core::id::{CredentialId, ReplicaId, TicketId};
 use evermint_core::port::{StateView, Touched};
@@ -62,15 +62,9 @@ impl MintStep {
     /// The step that a command belongs to, if it is one of a mint.
     pub(crate) fn of(command: &Command) -> Option<Self> {
         match command {
-            Command::GrantTicket(GrantTicket {
-                credential, ticket, ..
-            }) => Some(Self::new("ticket", credential, *ticket)),
-            Command::CommitMint(CommitMint {
-                credential, ticket, ..
-            })
-            | Command::FailMint(FailMint {
-                credential, ticket, ..
-            }) => Some(Self::new("commit", credential, *ticket)),
+            Command::GrantTicket(c) => Some(Self::new("ticket", &c.credential, c.ticket)),
+            Command::CommitMint(c) => Some(Self::new("commit", &c.credential, c.ticket)),
+            Command::FailMint(c) => Some(Self::new("commit", &c.credential, c.ticket)),
             _ => None,
         }
     }

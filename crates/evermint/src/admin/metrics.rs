@@ -156,11 +156,9 @@ impl Snapshot {
                 continue;
             }
             let verdict = credential.verdict(now);
-            let known = verdicts.iter().find(|(known, _)| *known == verdict);
-            known
-                .map(|(_, gauge)| gauge)
-                .iter()
-                .for_each(|gauge| gauge.inc());
+            if let Some((_, gauge)) = verdicts.iter().find(|(known, _)| *known == verdict) {
+                gauge.inc();
+            }
             if let Some(end) = credential.value.as_ref().and_then(|value| value.expires_at) {
                 let first = providers.entry(credential.id.provider).or_insert((end, 0));
                 first.0 = first.0.min(end);

@@ -106,10 +106,8 @@ impl Exporter {
         let mut changes = view.changes();
         loop {
             let step = async {
-                match tokio::time::timeout(BOUND, self.step()).await {
-                    Ok(done) => done,
-                    Err(_) => bail!("{} does not take the records in time", self.target),
-                }
+                let done = tokio::time::timeout(BOUND, self.step()).await;
+                done.unwrap_or_else(|_| bail!("{} does not take the records in time", self.target))
             };
             let Some(step) = stop.run_until_cancelled(step).await else {
                 return;

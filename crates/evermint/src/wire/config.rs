@@ -11,7 +11,7 @@ use evermint_core::secret::DataKeyId;
 use evermint_gateway::{
     AdminToken, Bounds, ClientCertificates, LocalApi, Oidc, ReadLimits, TlsFiles,
 };
-use evermint_replica::RaftTiming;
+use evermint_replica::{BuiltInTls, RaftTiming, Tls};
 use evermint_seal::Keyring;
 
 use crate::admin::OpenId;
@@ -66,14 +66,11 @@ pub(super) fn node(
         Arc::clone(keyring),
     );
     config.peer_address.clone_from(&settings.peer_advertise);
-    config.api_address = settings.api_advertise.clone().unwrap_or_else(|| {
-        let scheme = if settings.api_tls_cert.is_some() {
-            "https"
-        } else {
-            "http"
-        };
-        format!("{scheme}://{api_addr}")
-    });
+    config.api_address = match (&settings.api_advertise, &settings.api_tls_cert) {
+        (Some(url), _) => url.clone(),
+        (None, Some(_)) => format!("https://{api_addr}"),
+        (None, None) => format!("http://{api_addr}"),
+    };
     config.peers.clone_from(&settings.peers);
     config.bootstrap = Some(evermint_replica::BootstrapConfig {
         expect: settings.bootstrap_expect,
@@ -83,18 +80,11 @@ pub(super) fn node(
     });
     config.tls = match settings.peer_tls() {
         PeerTls::Off => None,
-        PeerTls::BuiltIn => Some(evermint_replica::Tls::BuiltIn(
-            evermint_replica::BuiltInTls {
-                lifetime: settings.peer_tls_lifetime.get(),
-                ticket: settings
-                    .join_token_file
-                    .as_deref()
-                    .map(join_token)
-                    .transpose()?
-                    .flatten(),
-            },
-        )),
-        PeerTls::Files => files(settings).map(evermint_replica::Tls::Files),
+        PeerTls::BuiltIn => Some(Tls::BuiltIn(BuiltInTls {
+            lifetime: settings.peer_tls_lifetime.get(),
+            ticket: join_token(settings.join_token_file.as_deref())?,
+        })),
+        PeerTls::Files => files(settings).map(Tls::Files),
     };
     config.timing = timing(settings);
     config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
@@ -129,25 +119,19 @@ fn files(settings: &Settings) -> Option<evermint_replica::PeerTlsFiles> {
 }
 
 /// The join token, whose file may have been deleted after its use.
-fn join_token(path: &Path) -> Result<Option<JoinTicket>> {
-    let advice = "`evermint cluster join-token --out FILE`, where the cluster runs";
-    let text = match std::fs::read_to_string(path) {
-        Ok(text) => text,
+fn join_token(path: Option<&Path>) -> Result<Option<JoinTicket>> {
+    let Some(path) = path else { return Ok(None) };
+    let file = path.display();
+    let ticket = match std::fs::read_to_string(path) {
+        Ok(text) => JoinTicket::parse(&text).map_err(|error| format!("{file} {error}")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            tracing::info!(path = %path.display(), "there is no join token");
+            tracing::info!(path = %file, "there is no join token");
             return Ok(None);
         }
-        Err(error) => {
-            let problem = format!(
-                "cannot read the join token from {}: {error}",
-                path.display()
-            );
-            return Err(advised(problem, advice));
-        }
+        Err(error) => Err(format!("cannot read the join token from {file}: {error}")),
     };
-    let ticket = JoinTicket::parse(&text);
-    let ticket = ticket.map_err(|error| advised(format!("{} {error}", path.display()), advice))?;
-    Ok(Some(ticket))
+    let advice = "`evermint cluster join-token --out FILE`, where the cluster runs";
+    ticket.map(Some).map_err(|problem| advised(problem, advice))
 }
 
 pub(super) fn gateway(
@@ -155,13 +139,10 @@ pub(super) fn gateway(
     admin: Option<AdminToken>,
     local: LocalApi,
 ) -> evermint_gateway::Config {
-    let tls = match (&settings.api_tls_cert, &settings.api_tls_key) {
-        (Some(certificate), Some(key)) => Some(TlsFiles {
-            certificate: certificate.clone(),
-            key: key.clone(),
-        }),
-        (_, _) => None,
-    };
+    let (certificate, key) = (settings.api_tls_cert.clone(), settings.api_tls_key.clone());
+    let tls = certificate
+        .zip(key)
+        .map(|(certificate, key)| TlsFiles { certificate, key });
     evermint_gateway::Config {
         limits: ReadLimits {
             max_staleness: settings.max_staleness.get(),

@@ -43,9 +43,6 @@ const BATCH_EVERY: Duration = Duration::from_millis(20);
 const BATCH_BYTES_MAX: usize = 128 * 1024;
 
 /// Returns the configured key-encryption keys, without blocking the runtime.
-///
-/// # Errors
-/// As [`read`].
 pub(super) async fn keyring(settings: &Settings) -> Result<Arc<Keyring>> {
     let settings = settings.clone();
     let keyring = tokio::task::spawn_blocking(move || read(&settings));
@@ -145,7 +142,6 @@ fn tell_if_locked_out(keyring: &Keyring, state: &State) {
     }
 }
 
-/// Rotates keys.
 pub(super) struct KeyRotator {
     pub(super) proposer: Arc<dyn Proposer>,
     pub(super) view: Arc<dyn StateView>,

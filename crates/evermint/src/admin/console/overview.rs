@@ -159,16 +159,8 @@ fn replica(replica: &v1::Replica, cluster: &v1::GetClusterStatusResponse) -> pag
 fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages::EventRow {
     let (event, object, result) = audit::summary(record);
     let credential = match &record.event {
-        Some(Event::Mint(v1::MintEvent {
-            provider_id,
-            credential_key,
-            ..
-        }))
-        | Some(Event::Revocation(v1::RevocationEvent {
-            provider_id,
-            credential_key,
-            ..
-        })) => Some((provider_id.as_str(), credential_key.as_str())),
+        Some(Event::Mint(m)) => Some((m.provider_id.as_str(), m.credential_key.as_str())),
+        Some(Event::Revocation(r)) => Some((r.provider_id.as_str(), r.credential_key.as_str())),
         Some(Event::Change(change)) => change.object.split_once(':'),
         Some(Event::Refused(_)) | None => None,
     };
