@@ -13,7 +13,7 @@ use crate::command::{
 use crate::dev;
 use crate::exit;
 use crate::gateways::{ClientArgs, Gateways};
-use crate::out::Out;
+use crate::out::OutputFormat;
 use crate::{serve, settings};
 
 const EXAMPLES: &str = "\
@@ -98,8 +98,8 @@ pub struct ClientContext {
     pub gateways: Gateways,
     /// The workspace of names.
     pub workspace: String,
-    /// The output.
-    pub out: Out,
+    /// The format of results.
+    pub out: OutputFormat,
 }
 
 impl ClientContext {
@@ -111,7 +111,7 @@ impl ClientContext {
         Ok(Self {
             gateways: Gateways::new(args)?,
             workspace: args.workspace.clone(),
-            out: Out::new(args.output),
+            out: args.output,
         })
     }
 }
@@ -144,9 +144,6 @@ pub fn command() -> clap::Command {
         })
 }
 
-/// Removes a value from an error if it may be a secret.
-const HIDDEN: &str = "…";
-
 /// Parses a command line.
 ///
 /// # Errors
@@ -167,7 +164,7 @@ fn hide(mut error: clap::Error) -> clap::Error {
         _ => false,
     };
     if takes_key && error.kind() == ErrorKind::ValueValidation {
-        let hidden = ContextValue::String(HIDDEN.to_owned());
+        let hidden = ContextValue::String("…".to_owned());
         error.insert(ContextKind::InvalidValue, hidden);
     }
     error
@@ -175,17 +172,11 @@ fn hide(mut error: clap::Error) -> clap::Error {
 
 /// The whole program.
 pub fn main() -> ExitCode {
-    let cli = match parse(std::env::args_os()) {
-        Ok(cli) => cli,
-        Err(error) => error.exit(),
-    };
-    match run(cli) {
-        Ok(code) => code,
-        Err(error) => {
-            exit::report("error", &error);
-            exit::code(&error)
-        }
-    }
+    let cli = parse(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    run(cli).unwrap_or_else(|error| {
+        exit::report("error", &error);
+        exit::code(&error)
+    })
 }
 
 fn run(cli: Cli) -> Result<ExitCode> {
@@ -201,32 +192,23 @@ fn run(cli: Cli) -> Result<ExitCode> {
 
 async fn dispatch(cli: Cli) -> Result<ExitCode> {
     let Cli { client, command } = cli;
+    let context = || ClientContext::new(&client);
     match command {
         TopCommand::Serve(args) => return Box::pin(serve::run(*args)).await,
         TopCommand::Dev(args) => return Box::pin(dev::run(args)).await,
-        TopCommand::Provider(command) => {
-            return Box::pin(command.run(&ClientContext::new(&client)?)).await;
-        }
-        TopCommand::Inference(command) => command.run(&ClientContext::new(&client)?).await?,
-        TopCommand::Sandbox(command) => command.run(&ClientContext::new(&client)?).await?,
-        TopCommand::Client(command) => command.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Provider(command) => return Box::pin(command.run(&context()?)).await,
+        TopCommand::Inference(command) => command.run(&context()?).await?,
+        TopCommand::Sandbox(command) => command.run(&context()?).await?,
+        TopCommand::Client(command) => command.run(&context()?).await?,
         TopCommand::Agent(command) => return Box::pin(command.run(&client)).await,
         TopCommand::Credential(command) => return Box::pin(command.run(&client)).await,
         TopCommand::Integrate(args) => args.run(&client).await?,
-        TopCommand::Cluster(command) if command.is_offline() => {
-            Box::pin(command.run_offline(Out::new(client.output))).await?;
-        }
-        TopCommand::Cluster(command) => command.run(&ClientContext::new(&client)?).await?,
-        TopCommand::Keys(command) => command.run(&ClientContext::new(&client)?).await?,
-        TopCommand::Explain(args) => args.run(&ClientContext::new(&client)?).await?,
-        TopCommand::Doctor(args) => return Box::pin(args.run(&ClientContext::new(&client)?)).await,
-        TopCommand::SupportBundle(args) => {
-            Box::pin(args.run(&ClientContext::new(&client)?)).await?
-        }
-        TopCommand::Audit(args) if args.is_offline() => {
-            args.run_offline(Out::new(client.output))?
-        }
-        TopCommand::Audit(args) => args.run(&ClientContext::new(&client)?).await?,
+        TopCommand::Cluster(command) => Box::pin(command.run(&client)).await?,
+        TopCommand::Keys(command) => command.run(&context()?).await?,
+        TopCommand::Explain(args) => args.run(&context()?).await?,
+        TopCommand::Doctor(args) => return Box::pin(args.run(&context()?)).await,
+        TopCommand::SupportBundle(args) => Box::pin(args.run(&context()?)).await?,
+        TopCommand::Audit(args) => args.run(&client).await?,
         TopCommand::Health(args) => args.run(&client).await?,
         TopCommand::Keygen(args) => args.run()?,
         TopCommand::Completions(args) => args.run()?,

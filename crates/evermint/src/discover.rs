@@ -5,15 +5,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow};
+use evermint_core::id::CredentialKey;
 use evermint_core::profile::{DiscoveryFile, Profile};
 use evermint_core::strategy::Strategy;
 use serde_json::Value;
 
 use crate::exit::{advised, usage};
-use crate::value::decode;
+use crate::value::read_text;
 
 /// Maximum length of a credential file, in bytes.
-const FILE_MAX: usize = 64 << 10;
+const FILE_MAX: u64 = 64 << 10;
 
 /// The scope for all of Google Cloud, which Google's own tools request.
 const CLOUD_PLATFORM: &str = "https://www.googleapis.com/auth/cloud-platform";
@@ -59,26 +60,12 @@ impl SearchedHost for Here {
     }
 
     fn file(&self, path: &Path) -> Result<Option<String>> {
-        use std::io::Read;
-        let cannot = || format!("cannot read {}", path.display());
-        let file = match std::fs::File::open(path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error).with_context(cannot),
-        };
-        let mut bytes = Vec::new();
-        let length = file
-            .take(FILE_MAX as u64 + 1)
-            .read_to_end(&mut bytes)
-            .with_context(cannot)?;
-        if length > FILE_MAX {
-            return Err(anyhow!(
-                "{} holds more than {FILE_MAX} bytes",
-                path.display()
-            ));
+        let origin = path.display().to_string();
+        match std::fs::File::open(path) {
+            Ok(file) => read_text(file, &origin, FILE_MAX, "").map(Some),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(error).context(format!("cannot read {origin}")),
         }
-        let text = decode(bytes).ok_or_else(|| anyhow!("{} holds no text", path.display()))?;
-        Ok(Some(text))
     }
 }
 
@@ -145,13 +132,10 @@ fn service_account(machine: &dyn SearchedHost, path: &Path) -> Result<Discovered
         .file(path)?
         .ok_or_else(|| usage(format!("there is no file {}", path.display())))?;
     let grant = google(path, &text)?;
-    if grant.strategy != Strategy::GoogleServiceAccountJwt {
+    let (origin, strategy) = (&grant.origin, grant.strategy);
+    if strategy != Strategy::GoogleServiceAccountJwt {
         return Err(advised(
-            format!(
-                "{} is not a key file of a service account: it is for {}",
-                path.display(),
-                grant.strategy
-            ),
+            format!("{origin} is not a key file of a service account: it is for {strategy}"),
             "--from-gcloud-adc takes application default credentials of every kind",
         ));
     }
@@ -217,21 +201,12 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
 impl Discovered {
     /// Uses a grant for the first credential that the profile mints in this way. Environment variables have priority.
     fn take_grant(&mut self, profile: &Profile, grant: DiscoveredGrant) {
-        let minted = profile
-            .credentials
-            .iter()
-            .filter(|c| c.refresh_by(grant.strategy).is_some());
-        let keys = minted.filter_map(|c| {
-            let given = c
-                .env_vars
-                .iter()
-                .any(|k| self.values.contains_key(k.as_str()));
-            c.env_vars.first().filter(|_| !given)
-        });
-        let Some(key) = keys.into_iter().next() else {
-            return;
-        };
-        if self.refresh.is_none() {
+        let is_given = |key: &CredentialKey| self.values.contains_key(key.as_str());
+        let all = profile.credentials.iter();
+        let minted = all.filter(|c| c.refresh_by(grant.strategy).is_some());
+        let mut missing = minted.filter(|c| !c.env_vars.iter().any(is_given));
+        let key = missing.find_map(|c| c.env_vars.first());
+        if let (Some(key), None) = (key, &self.refresh) {
             self.origins.push(format!("{key} from {}", grant.origin));
             self.refresh = Some((key.to_string(), grant));
         }
@@ -254,15 +229,9 @@ impl Discovered {
 fn look(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Result<Option<(PathBuf, String)>> {
     let named = Some(&file.env_var).filter(|name| !name.is_empty());
     if let Some(path) = named.and_then(|name| machine.variable(name)) {
-        let path = PathBuf::from(path);
-        let text = machine.file(&path)?.ok_or_else(|| {
-            usage(format!(
-                "{} names {}, which is not there",
-                file.env_var,
-                path.display()
-            ))
-        })?;
-        return Ok(Some((path, text)));
+        let missing = || usage(format!("{} names {path}, which is not there", file.env_var));
+        let text = machine.file(path.as_ref())?.ok_or_else(missing)?;
+        return Ok(Some((path.into(), text)));
     }
     let path = match (file.path.strip_prefix("~/"), machine.variable("HOME")) {
         (Some(rest), Some(home)) => Path::new(&home).join(rest),
@@ -291,13 +260,11 @@ fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
         false => &json,
     };
     let field = |name: &str| {
-        let value = json.get(name).and_then(Value::as_str);
-        value
-            .map(str::to_owned)
+        json[name]
+            .as_str()
             .ok_or_else(|| anyhow!("{origin} has no {name}"))
     };
-    let kind = field("type")?;
-    let (strategy, material, needed) = match kind.as_str() {
+    let (strategy, material, needed) = match field("type")? {
         "service_account" => (
             Strategy::GoogleServiceAccountJwt,
             "service_account_json",

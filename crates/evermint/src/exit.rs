@@ -35,10 +35,8 @@ pub fn advised(problem: impl Into<String>, advice: impl Into<String>) -> anyhow:
 
 /// The remedy of the error.
 pub fn advice(error: &anyhow::Error) -> Option<&str> {
-    error
-        .chain()
-        .find_map(|e| e.downcast_ref::<Advised>())
-        .map(|a| a.advice.as_str())
+    let advised: &Advised = error.chain().find_map(|e| e.downcast_ref())?;
+    Some(&advised.advice)
 }
 
 /// An error with its remedy, in one line.
@@ -53,6 +51,11 @@ pub fn report(what: &str, error: &anyhow::Error) {
     if let Some(advice) = advice(error) {
         note(&format!("  try: {advice}"));
     }
+}
+
+/// The exit code of a command that has already shown its result.
+pub fn success_if(is_good: bool) -> ExitCode {
+    ExitCode::from(u8::from(!is_good))
 }
 
 /// The exit code for an error.

@@ -23,6 +23,7 @@ use tonic_prost::ProstCodec;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::out::OutputFormat;
+use crate::view::text_or;
 
 /// Time to connect to one gateway.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -124,11 +125,10 @@ impl ClientArgs {
         let Some((certificate, key)) = files else {
             return Ok(None);
         };
-        let ca = None;
         let files = evermint_tls::Files {
             certificate,
             key,
-            ca,
+            ca: None,
         };
         let material = files.read().context("cannot use the client certificate")?;
         Ok(Some(material.identity))
@@ -177,54 +177,39 @@ impl Interceptor for Bearer {
 
 impl Bearer {
     fn of(path: Option<&Path>) -> Result<Self> {
-        path.map_or(Ok(Self(None)), Self::from_file)
-    }
-
-    fn from_file(path: &Path) -> Result<Self> {
+        let Some(path) = path else {
+            return Ok(Self(None));
+        };
+        let file = path.display();
         let text = std::fs::read_to_string(path)
-            .with_context(|| format!("cannot read the admin token from {}", path.display()))?;
-        let mut value: MetadataValue<Ascii> =
-            format!("Bearer {}", text.trim()).parse().map_err(|_| {
-                usage(format!(
-                    "{} holds no token: control characters are in it",
-                    path.display()
-                ))
-            })?;
+            .with_context(|| format!("cannot read the admin token from {file}"))?;
+        let invalid = format!("{file} holds no token: control characters are in it");
+        let value = format!("Bearer {}", text.trim()).parse();
+        let mut value: MetadataValue<Ascii> = value.map_err(|_| usage(invalid))?;
         value.set_sensitive(true);
         Ok(Self(Some(value)))
     }
-}
-
-/// Decides whether another gateway may be asked after a failed call.
-enum FailedCall {
-    /// The call had no effect: the next gateway may be asked.
-    NotDone(Status),
-    /// The call was refused, or may have had an effect.
-    Final(Status),
 }
 
 impl Gateways {
     /// Creates the clients, without connecting.
     pub fn new(args: &ClientArgs) -> Result<Self> {
         let bearer = Bearer::of(args.admin_token_file.as_deref())?;
-        let endpoints = args
-            .gateway
-            .iter()
-            .map(|url| {
-                let gateway = gateway(url, args)?;
-                if args.client_cert.is_some() && gateway.tls.is_none() {
-                    return Err(usage(format!(
-                        "a client certificate is not shown to {url}: use https"
-                    )));
-                }
-                if bearer.0.is_some() && !is_private(&gateway) {
-                    return Err(usage(format!(
-                        "the admin token is not sent to {url} in clear text: use https"
-                    )));
-                }
-                Ok(gateway)
-            })
-            .collect::<Result<Vec<_>>>()?;
+        let mut endpoints = Vec::new();
+        for url in &args.gateway {
+            let gateway = gateway(url, args)?;
+            if args.client_cert.is_some() && gateway.tls.is_none() {
+                return Err(usage(format!(
+                    "a client certificate is not shown to {url}: use https"
+                )));
+            }
+            if bearer.0.is_some() && !is_private(&gateway) {
+                return Err(usage(format!(
+                    "the admin token is not sent to {url} in clear text: use https"
+                )));
+            }
+            endpoints.push(gateway);
+        }
         if endpoints.is_empty() {
             return Err(usage("no gateway given: set --gateway or EVERMINT_GATEWAY"));
         }
@@ -257,8 +242,11 @@ impl Gateways {
 
     /// The URL of the gateway that is asked first.
     pub fn first(&self) -> &str {
-        let current = self.current.load(Ordering::Relaxed);
-        &self.endpoints[current % self.endpoints.len()].url
+        &self.current().url
+    }
+
+    fn current(&self) -> &Gateway {
+        &self.endpoints[self.current.load(Ordering::Relaxed) % self.endpoints.len()]
     }
 
     /// The number of gateways.
@@ -278,54 +266,41 @@ impl Gateways {
     ) -> Result<T> {
         let mut missed = Vec::new();
         for _ in 0..self.endpoints.len() {
-            let current = self.current.load(Ordering::Relaxed) % self.endpoints.len();
-            let gateway = &self.endpoints[current];
-            match self.once(gateway, safe, &call).await {
-                Ok(answer) => return Ok(answer),
-                Err(FailedCall::Final(status)) => return Err(explain(&gateway.url, &status)),
-                Err(FailedCall::NotDone(status)) => {
-                    missed.push((gateway.url.as_str(), status));
-                    self.turn();
+            let gateway = self.current();
+            let channel = match &gateway.tls {
+                Some(tls) => gateway.endpoint.connect_with_connector(tls.clone()).await,
+                None => gateway.endpoint.connect().await,
+            };
+            let status = match channel {
+                Err(error) => Status::unavailable(causes(&error)),
+                Ok(channel) => {
+                    let unreadable =
+                        |e| explain(&gateway.url, &Status::unauthenticated(format!("{e}")));
+                    let bearer = Bearer::of(self.token_file.as_deref()).map_err(unreadable)?;
+                    match call(InterceptedService::new(channel, bearer)).await {
+                        Ok(response) => return Ok(response.into_inner()),
+                        Err(status) if may_ask_another(&status, safe) => status,
+                        Err(status) => return Err(explain(&gateway.url, &status)),
+                    }
                 }
-            }
+            };
+            missed.push((gateway.url.as_str(), status));
+            self.turn();
         }
         Err(nobody(&missed))
     }
+}
 
-    async fn once<T>(
-        &self,
-        gateway: &Gateway,
-        safe: bool,
-        call: &impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
-    ) -> Result<T, FailedCall> {
-        let channel = match &gateway.tls {
-            Some(tls) => gateway.endpoint.connect_with_connector(tls.clone()).await,
-            None => gateway.endpoint.connect().await,
-        };
-        let channel =
-            channel.map_err(|error| FailedCall::NotDone(Status::unavailable(causes(&error))))?;
-        let bearer = Bearer::of(self.token_file.as_deref());
-        let bearer =
-            bearer.map_err(|e| FailedCall::Final(Status::unauthenticated(e.to_string())))?;
-        let wire = InterceptedService::new(channel, bearer);
-        match call(wire).await {
-            Ok(response) => Ok(response.into_inner()),
-            Err(status) => {
-                // If a gateway returns UNAVAILABLE with a reason, the call had no effect. Without a reason,
-                // the connection may have been lost during the call.
-                let told = status.metadata().contains_key(REASON);
-                // A gateway that stops closes its connections; a call at this moment ends with an internal error.
-                let lost = matches!(status.code(), Code::Unavailable | Code::Unknown)
-                    || status.code() == Code::Internal && !told;
-                Err(
-                    if status.code() == Code::Unavailable && told || lost && safe {
-                        FailedCall::NotDone(status)
-                    } else {
-                        FailedCall::Final(status)
-                    },
-                )
-            }
-        }
+/// Whether another gateway may be asked after a failed call. A `safe` call changes nothing.
+fn may_ask_another(status: &Status, safe: bool) -> bool {
+    let has_reason = status.metadata().contains_key(REASON);
+    match status.code() {
+        // With a reason, the call had no effect. Without one, the connection may have been lost during the call.
+        Code::Unavailable => has_reason || safe,
+        // A gateway that stops closes its connections; a call at this moment ends with an internal error.
+        Code::Internal => !has_reason && safe,
+        Code::Unknown => safe,
+        _ => false,
     }
 }
 
@@ -348,19 +323,15 @@ fn gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {
         ))
     };
     let uri: Uri = url.parse().map_err(|_| wrong())?;
-    let host = uri.host().ok_or_else(wrong)?.to_owned();
+    let host = uri.host().ok_or_else(wrong)?;
     let (address, tls) = match uri.scheme_str() {
         Some("http") => (url.to_owned(), None),
         Some("https") => {
-            let host = host.trim_start_matches('[').trim_end_matches(']');
-            let name = ServerName::try_from(host.to_owned()).map_err(|_| wrong())?;
+            let name = host.trim_start_matches('[').trim_end_matches(']');
+            let name = ServerName::try_from(name.to_owned()).map_err(|_| wrong())?;
             // The connector does TLS, so tonic sees a plain connection.
-            let port = uri.port_u16().unwrap_or(443);
-            let host = uri.host().unwrap_or_default();
-            (
-                format!("http://{host}:{port}"),
-                Some(Connector::new(args.tls()?, name)),
-            )
+            let address = format!("http://{host}:{}", uri.port_u16().unwrap_or(443));
+            (address, Some(Connector::new(args.tls()?, name)))
         }
         Some(_) | None => return Err(wrong()),
     };
@@ -389,30 +360,24 @@ pub fn is_loopback(host: &str) -> bool {
 
 /// Returns the causes of a transport error in one line, without its own generic text.
 fn causes(error: &tonic::transport::Error) -> String {
-    let mut source = std::error::Error::source(error);
     let mut told: Vec<String> = Vec::new();
-    while let Some(cause) = source {
+    for cause in anyhow::Chain::new(error).skip(1) {
         let text = cause.to_string();
         if !told.iter().any(|t| t.contains(&text)) {
             told.push(text);
         }
-        source = cause.source();
     }
     told.join(": ")
 }
 
 /// Returns the error if no gateway carried out the call.
 fn nobody(missed: &[(&str, Status)]) -> anyhow::Error {
-    let told: Vec<String> = missed
-        .iter()
-        .map(|(url, status)| format!("{url}: {}", status.message()))
-        .collect();
-    let answered = missed
-        .iter()
-        .any(|(_, status)| status.metadata().contains_key(REASON));
-    let untrusted = missed
-        .iter()
-        .any(|(_, s)| s.message().contains("certificate"));
+    let (mut told, mut answered, mut untrusted) = (Vec::new(), false, false);
+    for (url, status) in missed {
+        told.push(format!("{url}: {}", status.message()));
+        answered |= status.metadata().contains_key(REASON);
+        untrusted |= status.message().contains("certificate");
+    }
     let advice = if untrusted {
         "name the gateways' certificate authority with --tls-ca, and the gateway as its certificate does"
     } else if answered {
@@ -428,14 +393,15 @@ fn nobody(missed: &[(&str, Status)]) -> anyhow::Error {
 
 /// Converts the error of a gateway, and adds a remedy.
 pub fn explain(url: &str, status: &Status) -> anyhow::Error {
-    let reason = status
-        .metadata()
-        .get(REASON)
-        .and_then(|r| r.to_str().ok())
-        .unwrap_or_default();
-    let message = match status.message() {
-        "" => status.code().description(),
-        message => message,
+    let reason = status.metadata().get(REASON);
+    let reason = reason.and_then(|r| r.to_str().ok()).unwrap_or_default();
+    let message = text_or(status.message(), status.code().description());
+    let problem = match evermint_gateway::field_errors(status).as_slice() {
+        [] | [_] => format!("{message} (gateway {url})"),
+        problems => {
+            let told: String = problems.iter().map(|p| format!("\n  {p}")).collect();
+            format!("{} fields are wrong (gateway {url}){told}", problems.len())
+        }
     };
     let advice = match (status.code(), reason) {
         (Code::NotFound, _) => {
@@ -484,25 +450,9 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         (Code::Unimplemented, _) => {
             "use programs of one version: this gateway does not know the call"
         }
-        _ => "",
+        _ => return anyhow::anyhow!(problem),
     };
-    let problems = evermint_gateway::field_errors(status);
-    let problem = match problems.as_slice() {
-        [] | [_] => format!("{message} (gateway {url})"),
-        problems => {
-            let told = problems.iter().map(|p| format!("\n  {p}"));
-            format!(
-                "{} fields are wrong (gateway {url}){}",
-                problems.len(),
-                told.collect::<String>()
-            )
-        }
-    };
-    if advice.is_empty() {
-        anyhow::anyhow!("{problem}")
-    } else {
-        advised(problem, advice)
-    }
+    advised(problem, advice)
 }
 
 #[cfg(test)]

@@ -26,21 +26,9 @@ pub trait Render {
     fn render(&self, page: &mut Page);
 }
 
-/// Standard output.
-#[derive(Clone, Copy, Debug)]
-pub struct Out {
-    format: OutputFormat,
-}
-
-impl Out {
-    /// Writes in `format`.
-    pub fn new(format: OutputFormat) -> Self {
-        Self { format }
-    }
-
-    /// Whether the format is for programs.
+impl OutputFormat {
     pub fn is_for_programs(self) -> bool {
-        self.format != OutputFormat::Table
+        self != Self::Table
     }
 
     /// Shows one result.
@@ -50,10 +38,10 @@ impl Out {
 
     /// Shows one result, which `render` writes as text.
     pub fn show_as(self, answer: &impl Serialize, render: impl FnOnce(&mut Page)) -> Result<()> {
-        write(&match self.format {
-            OutputFormat::Json => serde_json::to_string_pretty(answer)? + "\n",
-            OutputFormat::Yaml => yaml(answer)?,
-            OutputFormat::Table => text(render),
+        write(&match self {
+            Self::Json => serde_json::to_string_pretty(answer)? + "\n",
+            Self::Yaml => yaml(answer)?,
+            Self::Table => text(render),
         })
     }
 
@@ -65,12 +53,18 @@ impl Out {
         }
     }
 
+    /// Shows the result of a change; in the text format, after the line `done`.
+    pub fn report<T: Render + Serialize>(self, done: &str, answer: &T) -> Result<()> {
+        self.say(done)?;
+        self.show(answer)
+    }
+
     /// Shows one of many results: one line each in JSON, documents after `---` in YAML.
     pub fn show_next<T: Render + Serialize>(self, answer: &T) -> Result<()> {
-        write(&match self.format {
-            OutputFormat::Json => serde_json::to_string(answer)? + "\n",
-            OutputFormat::Yaml => format!("---\n{}", yaml(answer)?),
-            OutputFormat::Table => text(|page| answer.render(page)),
+        write(&match self {
+            Self::Json => serde_json::to_string(answer)? + "\n",
+            Self::Yaml => format!("---\n{}", yaml(answer)?),
+            Self::Table => text(|page| answer.render(page)),
         })
     }
 }
@@ -81,7 +75,8 @@ fn yaml<T: Serialize>(answer: &T) -> Result<String> {
     Ok(serde_saphyr::to_string(&tree)?)
 }
 
-fn text(render: impl FnOnce(&mut Page)) -> String {
+/// Renders a page in the style of standard output.
+pub fn text(render: impl FnOnce(&mut Page)) -> String {
     let mut page = Page::new(Style::of_stdout(), wall_ms());
     render(&mut page);
     page.text().to_owned()
@@ -90,10 +85,8 @@ fn text(render: impl FnOnce(&mut Page)) -> String {
 /// Writes to standard output.
 pub fn write(text: &str) -> Result<()> {
     let mut stdout = std::io::stdout().lock();
-    match stdout
-        .write_all(text.as_bytes())
-        .and_then(|()| stdout.flush())
-    {
+    let written = stdout.write_all(text.as_bytes());
+    match written.and_then(|()| stdout.flush()) {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         result => result.context("cannot write to standard output"),
     }

@@ -28,17 +28,14 @@ pub enum Tone {
 impl Tone {
     fn paint(self, text: &str, color: bool) -> String {
         let code = match self {
+            _ if !color || text.trim().is_empty() => return text.to_owned(),
             Self::Plain => return text.to_owned(),
             Self::Good => "32",
             Self::Warn => "33",
             Self::Bad => "31",
             Self::Dim => "2",
         };
-        if color && !text.trim().is_empty() {
-            format!("\x1b[{code}m{text}\x1b[0m")
-        } else {
-            text.to_owned()
-        }
+        format!("\x1b[{code}m{text}\x1b[0m")
     }
 }
 
@@ -52,8 +49,7 @@ pub struct Cell {
 impl Cell {
     /// Control characters are replaced with `\u{FFFD}`, because a malicious issuer can send them.
     pub fn new(text: impl Into<String>, tone: Tone) -> Self {
-        let text: String = text.into();
-        let text = text.replace(char::is_control, "\u{FFFD}");
+        let text = text.into().replace(char::is_control, "\u{FFFD}");
         Self { text, tone }
     }
 
@@ -67,7 +63,6 @@ impl Cell {
         &self.text
     }
 
-    /// The meaning.
     pub fn tone(&self) -> Tone {
         self.tone
     }
@@ -109,6 +104,12 @@ impl From<u64> for Cell {
     }
 }
 
+impl<T: Into<Cell>> From<Option<T>> for Cell {
+    fn from(value: Option<T>) -> Self {
+        value.map_or_else(Self::none, Into::into)
+    }
+}
+
 /// The cells of a row, each with the title of its column.
 pub type Row = Vec<(&'static str, Cell)>;
 
@@ -131,14 +132,11 @@ impl Style {
     pub fn of_stdout() -> Self {
         let stdout = std::io::stdout();
         let terminal = stdout.is_terminal();
-        let columns = rustix::termios::tcgetwinsize(&stdout).map(|size| size.ws_col);
+        let columns = rustix::termios::tcgetwinsize(&stdout).map_or(0, |size| size.ws_col);
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty());
         let dumb = std::env::var_os("TERM").is_some_and(|v| v == "dumb");
         Self {
-            width: match columns {
-                Ok(columns) if terminal && columns > 0 => Some(usize::from(columns)),
-                Ok(_) | Err(_) => None,
-            },
+            width: (terminal && columns > 0).then_some(columns.into()),
             color: terminal && !no_color && !dumb,
         }
     }
@@ -167,12 +165,10 @@ impl Page {
         self.now_ms = now_ms;
     }
 
-    /// The text so far.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Adds a line.
     pub fn line(&mut self, line: impl Into<Cell>) {
         let cell: Cell = line.into();
         let text = cell.tone.paint(&cell.text, self.style.color);
@@ -266,7 +262,7 @@ impl Page {
 
     /// A relative time, or `-` for `None`.
     pub fn when_any(&self, at_ms: Option<u64>) -> Cell {
-        at_ms.map_or_else(Cell::none, |at| self.when(at).into())
+        at_ms.map(|at| self.when(at)).into()
     }
 
     /// The expiry of a value as a relative time, or "never" for `None`.

@@ -65,68 +65,61 @@ impl KeyValue {
     }
 
     fn read(&self, stdin: &mut dyn Read) -> Result<String> {
-        let (text, origin) = match &self.source {
-            ValueSource::Literal(value) if self.is_path(value) => {
-                return self.with(ValueSource::File(value.into())).read(stdin);
-            }
-            ValueSource::Literal(value) => return Ok(value.clone()),
-            ValueSource::Env(name) => {
-                let value = std::env::var(name).map_err(|_| {
-                    usage(format!(
-                        "{}: the environment variable {name} is not set, or is not valid text",
-                        self.key
-                    ))
-                })?;
-                if self.is_path(&value) {
-                    return self.with(ValueSource::File(value.into())).read(stdin);
-                }
-                (value, format!("the environment variable {name}"))
-            }
-            ValueSource::File(path) => {
-                let file = std::fs::File::open(path)
-                    .with_context(|| format!("{}: cannot read {}", self.key, path.display()))?;
-                let origin = path.display().to_string();
-                (self.take(file, &origin)?, origin)
-            }
+        let key = &self.key;
+        match &self.source {
+            ValueSource::Literal(value) if self.is_path(value) => self.read_file(value.as_ref()),
+            ValueSource::Literal(value) => Ok(value.clone()),
+            ValueSource::Env(name) => match std::env::var(name) {
+                Ok(value) if self.is_path(&value) => self.read_file(value.as_ref()),
+                Ok(value) => self.not_empty(&value, &format!("the environment variable {name}")),
+                Err(_) => Err(usage(format!(
+                    "{key}: the environment variable {name} is not set, or is not valid text"
+                ))),
+            },
+            ValueSource::File(path) => self.read_file(path),
             ValueSource::Stdin => {
                 if std::io::stdin().is_terminal() {
-                    note(&format!("{}: end it with Enter and Ctrl-D", self.key));
+                    note(&format!("{key}: end it with Enter and Ctrl-D"));
                 }
-                let origin = "standard input".to_owned();
-                (self.take(stdin, &origin)?, origin)
+                self.take(stdin, "standard input")
             }
-        };
-        if text.is_empty() {
-            return Err(usage(format!("{}: {origin} is empty", self.key)));
-        }
-        Ok(text)
-    }
-
-    fn with(&self, source: ValueSource) -> Self {
-        Self {
-            key: self.key.clone(),
-            source,
         }
     }
 
-    /// Reads everything up to the maximum length. Removes the line break at the end, which editors and `echo`
-    /// add.
+    fn read_file(&self, path: &Path) -> Result<String> {
+        let origin = path.display().to_string();
+        let cannot = || format!("{}: cannot read {origin}", self.key);
+        self.take(std::fs::File::open(path).with_context(cannot)?, &origin)
+    }
+
+    /// Reads a value. Removes the line break at the end, which editors and `echo` add.
     fn take(&self, from: impl Read, origin: &str) -> Result<String> {
-        let mut bytes = Vec::new();
-        from.take(VALUE_MAX + 1)
-            .read_to_end(&mut bytes)
-            .with_context(|| format!("{}: cannot read {origin}", self.key))?;
-        if bytes.len() as u64 > VALUE_MAX {
-            bail!("{}: {origin} holds more than {VALUE_MAX} bytes", self.key);
-        }
-        let text = decode(bytes).ok_or_else(|| anyhow!("{}: {origin} holds no text", self.key))?;
+        let text = read_text(from, origin, VALUE_MAX, &format!("{}: ", self.key))?;
         let text = text.strip_suffix('\n').unwrap_or(&text);
-        Ok(text.strip_suffix('\r').unwrap_or(text).to_owned())
+        self.not_empty(text.strip_suffix('\r').unwrap_or(text), origin)
+    }
+
+    fn not_empty(&self, text: &str, origin: &str) -> Result<String> {
+        match text {
+            "" => Err(usage(format!("{}: {origin} is empty", self.key))),
+            text => Ok(text.to_owned()),
+        }
     }
 }
 
+/// Reads a text of at most `max` bytes. Errors begin with `prefix`.
+pub fn read_text(from: impl Read, origin: &str, max: u64, prefix: &str) -> Result<String> {
+    let mut bytes = Vec::new();
+    let read = from.take(max + 1).read_to_end(&mut bytes);
+    read.with_context(|| format!("{prefix}cannot read {origin}"))?;
+    if bytes.len() as u64 > max {
+        bail!("{prefix}{origin} holds more than {max} bytes");
+    }
+    decode(bytes).ok_or_else(|| anyhow!("{prefix}{origin} holds no text"))
+}
+
 /// The text of a file in UTF-8 or UTF-16, without its byte order mark: Windows PowerShell writes both.
-pub fn decode(bytes: Vec<u8>) -> Option<String> {
+fn decode(bytes: Vec<u8>) -> Option<String> {
     let order: Option<fn([u8; 2]) -> u16> = match bytes.as_slice() {
         [0xff, 0xfe, ..] | [1..=255, 0, ..] => Some(u16::from_le_bytes),
         [0xfe, 0xff, ..] | [0, 1..=255, ..] => Some(u16::from_be_bytes),
@@ -135,17 +128,12 @@ pub fn decode(bytes: Vec<u8>) -> Option<String> {
     let text = match order {
         Some(order) if bytes.len().is_multiple_of(2) => {
             let units = bytes.chunks_exact(2).map(|pair| order([pair[0], pair[1]]));
-            char::decode_utf16(units)
-                .collect::<Result<String, _>>()
-                .ok()?
+            String::from_utf16(&units.collect::<Vec<_>>()).ok()?
         }
         Some(_) => return None,
         None => String::from_utf8(bytes).ok()?,
     };
-    match text.strip_prefix('\u{feff}') {
-        Some(text) => Some(text.to_owned()),
-        None => Some(text),
-    }
+    Some(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
 }
 
 impl FromStr for KeyValue {

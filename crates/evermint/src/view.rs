@@ -98,9 +98,21 @@ pub fn verdict_cell(verdict: &str) -> Cell {
 
 /// The text, or `-` if it is empty.
 fn text_cell(text: &str) -> Cell {
-    match text {
-        "" => Cell::none(),
-        text => text.into(),
+    Some(text).filter(|text| !text.is_empty()).into()
+}
+
+/// The text, or `otherwise` if it is empty.
+pub fn text_or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
+    if text.is_empty() { otherwise } else { text }
+}
+
+/// Adds an empty line and these lines, if there are any.
+fn paragraph(lines: impl Iterator<Item = String>, page: &mut Page) {
+    for (i, line) in lines.enumerate() {
+        if i == 0 {
+            page.line("");
+        }
+        page.line(line);
     }
 }
 

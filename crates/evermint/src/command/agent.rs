@@ -13,8 +13,6 @@ use evermint_agent::{
 };
 use evermint_client::{Client, Renewals, TokenFile};
 use evermint_core::proxy::ProxyRule;
-use opentelemetry_sdk::trace::SpanData;
-use tokio::sync::mpsc::Sender;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
@@ -63,37 +61,41 @@ const LEFT_BEHIND: Duration = Duration::from_secs(1);
 pub enum AgentCommand {
     /// Run an agent until it is stopped.
     #[command(after_help = SERVE)]
-    #[allow(missing_docs, reason = "documented as flags")]
-    Serve {
-        /// Address for calls and proxy requests.
-        #[arg(long, default_value = "127.0.0.1:7480", value_name = "IP:PORT")]
-        listen: SocketAddr,
-        /// Loopback address for health checks, metrics and metadata endpoints.
-        #[arg(long, default_value = "127.0.0.1:7481", value_name = "IP:PORT")]
-        local_listen: SocketAddr,
-        /// Accept calls from other machines, with TLS only. Any program that reaches the address can use the sandbox's
-        /// tokens.
-        #[arg(long)]
-        insecure_network: bool,
-        /// Time for unfinished calls when the agent is stopped.
-        #[arg(long, default_value = "30s", value_name = "TIME")]
-        shutdown_grace: Time,
-        #[command(flatten)]
-        args: AgentArgs,
-    },
+    Serve(AgentServeArgs),
     /// Run a command with its own agent.
     #[command(after_help = RUN)]
-    #[allow(missing_docs, reason = "documented as flags")]
-    Run {
-        /// How long to wait for the sandbox's bundle before COMMAND is started.
-        #[arg(long, default_value = "30s", value_name = "TIME")]
-        ready_timeout: Time,
-        #[command(flatten)]
-        args: AgentArgs,
-        /// The command and its arguments.
-        #[arg(last = true, required = true, value_name = "COMMAND")]
-        command: Vec<String>,
-    },
+    Run(AgentRunArgs),
+}
+
+#[derive(clap::Args, Debug)]
+pub struct AgentServeArgs {
+    /// Address for calls and proxy requests.
+    #[arg(long, default_value = "127.0.0.1:7480", value_name = "IP:PORT")]
+    listen: SocketAddr,
+    /// Loopback address for health checks, metrics and metadata endpoints.
+    #[arg(long, default_value = "127.0.0.1:7481", value_name = "IP:PORT")]
+    local_listen: SocketAddr,
+    /// Accept calls from other machines, with TLS only. Any program that reaches the address can use the sandbox's
+    /// tokens.
+    #[arg(long)]
+    insecure_network: bool,
+    /// Time for unfinished calls when the agent is stopped.
+    #[arg(long, default_value = "30s", value_name = "TIME")]
+    shutdown_grace: Time,
+    #[command(flatten)]
+    args: AgentArgs,
+}
+
+#[derive(clap::Args, Debug)]
+pub struct AgentRunArgs {
+    /// How long to wait for the sandbox's bundle before COMMAND is started.
+    #[arg(long, default_value = "30s", value_name = "TIME")]
+    ready_timeout: Time,
+    #[command(flatten)]
+    args: AgentArgs,
+    /// The command and its arguments.
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<String>,
 }
 
 /// Options of all commands.
@@ -219,47 +221,23 @@ impl AgentCommand {
     pub async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
         memory::protect()?;
         match self {
-            Self::Serve {
-                listen,
-                local_listen,
-                insecure_network,
-                shutdown_grace,
-                args,
-            } => {
-                let listening = Config {
-                    listen,
-                    local_listen,
-                    network: insecure_network,
-                    ..Config::default()
-                };
-                args.serve(client, listening, shutdown_grace).await
-            }
-            Self::Run {
-                ready_timeout,
-                args,
-                command,
-            } => {
-                let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
-                let listening = Config {
-                    listen: any,
-                    local_listen: any,
-                    ..Config::default()
-                };
-                args.run(client, listening, ready_timeout, &command).await
-            }
+            Self::Serve(args) => args.run(client).await,
+            Self::Run(args) => args.run(client).await,
         }
     }
 }
 
-impl AgentArgs {
-    async fn serve(self, client: &ClientArgs, listening: Config, grace: Time) -> Result<ExitCode> {
-        log_to_stderr(
-            self.log_format,
-            self.log_filter.as_deref().unwrap_or("info"),
-        )?;
+impl AgentServeArgs {
+    async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
+        self.args.log_to_stderr("info")?;
         let mut stop = Stop::new()?;
-        let (spans, exported) = self.traces()?;
-        let agent = self.start(client, Config { spans, ..listening }).await?;
+        let listening = Config {
+            listen: self.listen,
+            local_listen: self.local_listen,
+            network: self.insecure_network,
+            ..Config::default()
+        };
+        let (agent, exported) = self.args.start(client, listening).await?;
         tracing::info!(
             calls = %agent.address(),
             local = %agent.local_address(),
@@ -267,7 +245,7 @@ impl AgentArgs {
             bundle = %agent.bundle_file().display(),
             "agent started: let SSL_CERT_FILE be the bundle to trust it"
         );
-        let signal = stop.wait().await;
+        let (signal, grace) = (stop.wait().await, self.shutdown_grace);
         tracing::info!(signal, %grace, "stopping; a second signal stops at once");
         tokio::select! {
             drained = agent.shutdown(grace.get()) => {
@@ -283,57 +261,50 @@ impl AgentArgs {
             }
         }
     }
+}
 
-    async fn run(
-        self,
-        client: &ClientArgs,
-        listening: Config,
-        ready_timeout: Time,
-        command: &[String],
-    ) -> Result<ExitCode> {
-        log_to_stderr(
-            self.log_format,
-            self.log_filter.as_deref().unwrap_or("warn"),
-        )?;
+impl AgentRunArgs {
+    async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
+        self.args.log_to_stderr("warn")?;
         let mut signals = Signals::listen().context("cannot listen for signals")?;
         let own = tempfile::Builder::new().prefix("evermint-agent-").tempdir();
         let own =
             own.context("cannot create a directory for the agent's authority; set --state-dir")?;
-        let (spans, exported) = self.traces()?;
+        let any: SocketAddr = (Ipv4Addr::LOCALHOST, 0).into();
         let listening = Config {
+            listen: any,
+            local_listen: any,
             state_dir: own.path().to_owned(),
-            spans,
-            ..listening
+            ..Config::default()
         };
-        let agent = self.start(client, listening).await?;
+        let (agent, exported) = self.args.start(client, listening).await?;
         let ready = tokio::select! {
-            ready = agent.ready(ready_timeout.get()) => ready,
+            ready = agent.ready(self.ready_timeout.get()) => ready,
             status = signals.ended() => return Ok(code(status)),
         };
         ready.map_err(explained)?;
         let variables = agent.environment().map_err(explained)?;
-        let status = run(
-            command,
-            &variables,
-            &agent.replaced_variables(),
-            &mut signals,
-        )
-        .await
-        .map_err(explained)?;
+        let replaced = agent.replaced_variables();
+        let status = run(&self.command, &variables, &replaced, &mut signals).await;
+        let status = status.map_err(explained)?;
         // Programs that the command started may still be running.
         agent.shutdown(LEFT_BEHIND).await;
         finish(exported).await;
         Ok(code(status))
     }
+}
 
-    /// Starts the export of traces, if there is an endpoint for them.
-    fn traces(&self) -> Result<(Option<Sender<SpanData>>, SpansExported)> {
-        let endpoint = self.trace_endpoint.as_ref();
-        let export = endpoint.map(|to| start_export(to, "evermint-agent", self.sandbox.clone()));
-        Ok(export.transpose()?.unzip())
+impl AgentArgs {
+    fn log_to_stderr(&self, default_filter: &str) -> Result<()> {
+        let filter = self.log_filter.as_deref().unwrap_or(default_filter);
+        log_to_stderr(self.log_format, filter)
     }
 
-    async fn start(&self, client: &ClientArgs, listening: Config) -> Result<Agent> {
+    /// Starts the agent, and the export of traces if there is an endpoint for them.
+    async fn start(&self, client: &ClientArgs, base: Config) -> Result<(Agent, SpansExported)> {
+        let endpoint = self.trace_endpoint.as_ref();
+        let export = endpoint.map(|to| start_export(to, "evermint-agent", self.sandbox.clone()));
+        let (spans, exported) = export.transpose()?.unzip();
         let authorities = self.upstream_ca.as_deref().map(|path| {
             fs::read(path)
                 .map_err(|error| usage(format!("cannot read {}: {error}", path.display())))
@@ -342,7 +313,7 @@ impl AgentArgs {
             tracing::warn!("{unused}");
         }
         let config = Config {
-            state_dir: self.state_dir.clone().unwrap_or(listening.state_dir),
+            state_dir: self.state_dir.clone().unwrap_or(base.state_dir),
             allow_local: self.allow_local.clone(),
             unbound: match self.unbound {
                 UnboundArg::Pass => Unbound::Pass,
@@ -362,10 +333,11 @@ impl AgentArgs {
                 call: self.call_timeout.get(),
                 ..UpstreamLimits::default()
             },
-            ..listening
+            spans,
+            ..base
         };
-        let client = self.client(client)?;
-        Agent::start(config, client).await.map_err(explained)
+        let agent = Agent::start(config, self.client(client)?).await;
+        Ok((agent.map_err(explained)?, exported))
     }
 
     fn client(&self, args: &ClientArgs) -> Result<Client> {
@@ -412,23 +384,18 @@ async fn finish(exported: SpansExported) {
 
 /// Adds a remedy to an error.
 fn explained(error: Error) -> anyhow::Error {
-    match &error {
-        Error::Setting { .. } => usage(error.to_string()),
-        Error::Listen { .. } => {
-            advised(error.to_string(), "give another address, or port 0 for any")
+    let advice = match &error {
+        Error::Setting { .. } => return usage(error.to_string()),
+        Error::Listen { .. } => "give another address, or port 0 for any",
+        Error::State { .. } => {
+            "give another directory with --state-dir, or remove the damaged file"
         }
-        Error::State { .. } => advised(
-            error.to_string(),
-            "give another directory with --state-dir, or remove the damaged file",
-        ),
-        Error::NotReady { .. } => advised(
-            error.to_string(),
-            "check that --gateway points to the cluster, the sandbox is registered (`evermint sandbox create`), and its token is valid (`evermint sandbox token`)",
-        ),
-        Error::Command { .. } => {
-            advised(error.to_string(), "check that the program is in the PATH")
+        Error::NotReady { .. } => {
+            "check that --gateway points to the cluster, the sandbox is registered (`evermint sandbox create`), and its token is valid (`evermint sandbox token`)"
         }
-    }
+        Error::Command { .. } => "check that the program is in the PATH",
+    };
+    advised(error.to_string(), advice)
 }
 
 fn code(status: i32) -> ExitCode {

@@ -9,17 +9,15 @@ use anyhow::{Context, Result, anyhow};
 use clap::{Subcommand, ValueEnum};
 use evermint_proto::v1;
 
+use super::PAGE;
 use crate::chain::{Chains, ExportedRecord, RecordChain};
 use crate::cli::ClientContext;
 use crate::exit::advised;
+use crate::gateways::ClientArgs;
 use crate::out;
-use crate::view::audit::Verified;
 
 /// Interval between checks for new records.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-
-/// Number of records in one request.
-const PAGE: u32 = 1000;
 
 /// Maximum length of a line in an exported trail, in bytes.
 const LINE_MAX: u64 = 64 * 1024;
@@ -50,9 +48,19 @@ pub struct AuditArgs {
 enum AuditCommand {
     /// Check that no record was changed, removed or inserted: in the cluster, or in files that `export`
     /// wrote.
-    Verify(VerifyArgs),
+    Verify {
+        /// Files to check, in order; the cluster's trail if none is given.
+        files: Vec<PathBuf>,
+    },
     /// Write the whole trail, one JSON object per line.
-    Export(AuditExportArgs),
+    Export {
+        /// File to write, which must not exist; standard output if not given.
+        #[arg(long, value_name = "FILE")]
+        out: Option<PathBuf>,
+        /// Only records after this number, such as the last one of an earlier export.
+        #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+        after: u64,
+    },
 }
 
 #[derive(clap::Args, Debug)]
@@ -80,22 +88,6 @@ struct AuditListArgs {
     follow: bool,
 }
 
-#[derive(clap::Args, Debug)]
-struct VerifyArgs {
-    /// Files to check, in order; the cluster's trail if none is given.
-    files: Vec<PathBuf>,
-}
-
-#[derive(clap::Args, Debug)]
-struct AuditExportArgs {
-    /// File to write, which must not exist; standard output if not given.
-    #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
-    /// Only records after this number, such as the last one of an earlier export.
-    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
-    after: u64,
-}
-
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum EventKindArg {
     /// Finished mints.
@@ -109,28 +101,19 @@ enum EventKindArg {
 }
 
 impl AuditArgs {
-    /// Whether the command works without a cluster.
-    pub fn is_offline(&self) -> bool {
-        matches!(&self.command, Some(AuditCommand::Verify(args)) if !args.files.is_empty())
-    }
-
-    /// Runs a command that works without a cluster.
-    pub fn run_offline(self, out: out::Out) -> Result<()> {
-        let Some(AuditCommand::Verify(args)) = self.command else {
-            return Ok(());
-        };
-        let mut chains = Chains::default();
-        for file in &args.files {
-            read(file, &mut chains).with_context(|| file.display().to_string())?;
-        }
-        out.show(&Verified(chains))
-    }
-
-    pub async fn run(self, client: &ClientContext) -> Result<()> {
+    pub async fn run(self, client: &ClientArgs) -> Result<()> {
+        let context = || ClientContext::new(client);
         match self.command {
-            None => self.list.run(client).await,
-            Some(AuditCommand::Export(args)) => export(args, client).await,
-            Some(AuditCommand::Verify(_)) => verify(client).await,
+            None => self.list.run(&context()?).await,
+            Some(AuditCommand::Export { out, after }) => export(out, after, &context()?).await,
+            Some(AuditCommand::Verify { files }) if files.is_empty() => verify(&context()?).await,
+            Some(AuditCommand::Verify { files }) => {
+                let mut chains = Chains::default();
+                for file in &files {
+                    read(file, &mut chains).with_context(|| file.display().to_string())?;
+                }
+                client.output.show(&chains)
+            }
         }
     }
 }
@@ -150,19 +133,18 @@ impl AuditListArgs {
             who: self.who.unwrap_or_default(),
             since_number: 0,
         };
-        let answer = list(client, &request).await?;
+        let answer = client.gateways.read(request.clone()).await?;
         if !self.follow {
             client.out.show(&answer)?;
             let last = answer.records.last().map_or(0, |r| r.position);
-            return match (answer.more, request.newest) {
-                (false, _) => Ok(()),
-                (true, true) => client
-                    .out
-                    .say("older records match: raise --limit, or start with --since 0"),
-                (true, false) => client.out.say(&format!(
-                    "more records match: continue with --since {last}, or raise --limit"
-                )),
+            let hint = match request.newest {
+                _ if !answer.more => return Ok(()),
+                true => "older records match: raise --limit, or start with --since 0",
+                false => {
+                    &format!("more records match: continue with --since {last}, or raise --limit")
+                }
             };
+            return client.out.say(hint);
         }
         let mut records = answer.records;
         request.newest = false;
@@ -172,16 +154,9 @@ impl AuditListArgs {
                 client.out.show_next(&record)?;
             }
             tokio::time::sleep(LOOK_EVERY).await;
-            records = list(client, &request).await?.records;
+            records = client.gateways.read(request.clone()).await?.records;
         }
     }
-}
-
-async fn list(
-    client: &ClientContext,
-    request: &v1::ListAuditRequest,
-) -> Result<v1::ListAuditResponse> {
-    client.gateways.read(request.clone()).await
 }
 
 /// Reads every record after number `after`, page by page. Returns the end of the chain.
@@ -196,7 +171,7 @@ async fn all(
         ..Default::default()
     };
     loop {
-        let mut answer = list(client, &request).await?;
+        let mut answer = client.gateways.read(request.clone()).await?;
         for record in std::mem::take(&mut answer.records) {
             request.since_number = record.number;
             take(ExportedRecord::from(record))?;
@@ -212,7 +187,7 @@ async fn verify(client: &ClientContext) -> Result<()> {
     let end = all(client, 0, |line| chains.add(&line).map_err(broken)).await?;
     check_end(&chains.security, end.head, end.anchor)?;
     check_end(&chains.routine, end.routine_head, end.routine_anchor)?;
-    client.out.show(&Verified(chains))
+    client.out.show(&chains)
 }
 
 /// Checks the last record against the cluster's own digest of it. `anchor` is the newest deleted record.
@@ -227,13 +202,8 @@ fn check_end(
         // Another replica, which is behind or ahead, may have answered the last page.
         _ => chain.last < head.number || chain.head == hex::encode(&head.digest),
     };
-    match is_whole {
-        true => Ok(()),
-        false => Err(broken(format!(
-            "the trail does not end at record {}",
-            head.number
-        ))),
-    }
+    let problem = || broken(format!("the trail does not end at record {}", head.number));
+    is_whole.then_some(()).ok_or_else(problem)
 }
 
 fn broken(problem: String) -> anyhow::Error {
@@ -243,11 +213,11 @@ fn broken(problem: String) -> anyhow::Error {
     )
 }
 
-async fn export(args: AuditExportArgs, client: &ClientContext) -> Result<()> {
-    let Some(path) = &args.out else {
+async fn export(path: Option<PathBuf>, after: u64, client: &ClientContext) -> Result<()> {
+    let Some(path) = &path else {
         let write =
             |line: ExportedRecord| out::write(&format!("{}\n", serde_json::to_string(&line)?));
-        return all(client, args.after, write).await.map(drop);
+        return all(client, after, write).await.map(drop);
     };
     let cannot = || format!("cannot write {}", path.display());
     let mut file = BufWriter::new(File::create_new(path).with_context(cannot)?);
@@ -255,7 +225,7 @@ async fn export(args: AuditExportArgs, client: &ClientContext) -> Result<()> {
         serde_json::to_writer(&mut file, &line)?;
         file.write_all(b"\n").with_context(cannot)
     };
-    all(client, args.after, write).await?;
+    all(client, after, write).await?;
     let file = file
         .into_inner()
         .map_err(|e| anyhow!("{}: {e}", cannot()))?;

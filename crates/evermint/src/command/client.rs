@@ -17,7 +17,6 @@ use crate::exit::{advised, usage};
 use crate::value::{read_file, unique};
 use crate::view::client::ClientView;
 
-/// Examples for the help of `client`.
 pub const EXAMPLES: &str = "\
 Examples:
   evermint client create ci --provider crm --expires 90d

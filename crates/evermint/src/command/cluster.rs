@@ -13,7 +13,7 @@ use super::{ReadArgs, settings, voters};
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::usage;
-use crate::out::Out;
+use crate::gateways::ClientArgs;
 use crate::page::{Cell, Tone};
 use crate::view::token::IssuedToken;
 
@@ -72,32 +72,19 @@ pub struct RemoveArgs {
 }
 
 impl ClusterCommand {
-    /// Whether the command works on files only.
-    pub fn is_offline(&self) -> bool {
-        matches!(self, Self::Init(_) | Self::Restore(_) | Self::Recover(_))
-    }
-
-    /// Runs a command that needs no gateway.
-    pub async fn run_offline(self, out: Out) -> Result<()> {
+    pub async fn run(self, client: &ClientArgs) -> Result<()> {
+        let context = || ClientContext::new(client);
         match self {
-            Self::Init(args) => recovery::init(args, out).await,
-            Self::Restore(args) => recovery::restore(args, out).await,
-            Self::Recover(args) => recovery::recover(args, out).await,
-            _ => bail!("this command needs a gateway"),
-        }
-    }
-
-    pub async fn run(self, client: &ClientContext) -> Result<()> {
-        match self {
-            Self::Status(args) => status(args, client).await,
-            Self::Remove(args) => remove(args, client).await,
-            Self::JoinToken(args) => join_token(args, client).await,
-            Self::Settings(command) => command.run(client).await,
-            Self::Voters(command) => command.run(client).await,
-            Self::Backup(args) => recovery::backup(args, client).await,
-            Self::Init(_) | Self::Restore(_) | Self::Recover(_) => {
-                self.run_offline(client.out).await
-            }
+            Self::Status(args) => status(args, &context()?).await,
+            Self::Remove(args) => remove(args, &context()?).await,
+            Self::JoinToken(args) => join_token(args, &context()?).await,
+            Self::Settings(command) => command.run(&context()?).await,
+            Self::Voters(command) => command.run(&context()?).await,
+            Self::Backup(args) => recovery::backup(args, &context()?).await,
+            // These commands work on files only.
+            Self::Init(args) => recovery::init(args, client.output).await,
+            Self::Restore(args) => recovery::restore(args, client.output).await,
+            Self::Recover(args) => recovery::recover(args, client.output).await,
         }
     }
 }
@@ -150,10 +137,7 @@ pub(super) fn confirm(question: &str) -> Result<()> {
             "the command asks for confirmation, but the input is not a terminal: add --yes",
         ));
     }
-    let mut stderr = std::io::stderr();
-    write!(stderr, "{question} [y/N] ")
-        .and_then(|()| stderr.flush())
-        .context("cannot ask")?;
+    write!(std::io::stderr(), "{question} [y/N] ").context("cannot ask")?;
     let mut line = String::new();
     stdin
         .read_line(&mut line)

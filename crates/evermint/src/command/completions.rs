@@ -19,7 +19,6 @@ pub struct CompletionsArgs {
 }
 
 impl CompletionsArgs {
-    /// Writes the script.
     pub fn run(self) -> Result<()> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut cli::command(), "evermint", &mut script);

@@ -10,10 +10,11 @@ mod install;
 mod kubectl;
 
 use std::borrow::Cow;
+use std::io::Read;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use clap::Subcommand;
 use evermint_core::secret::Secret;
 use jiff::Timestamp;
@@ -23,7 +24,6 @@ use crate::gateways::{ClientArgs, absolute};
 use crate::memory;
 use crate::tokens::{FetchedToken, TokenLogin, TokenReader, secret_file};
 
-/// Examples below the help of `credential`.
 pub const EXAMPLES: &str = "\
 Examples:
   export EVERMINT_CLIENT_ID=ID EVERMINT_CLIENT_SECRET_FILE=~/.evermint-secret
@@ -37,6 +37,9 @@ Examples:
 
 /// The variable that may contain the client's secret. It is not an option: `ps` shows options.
 const SECRET: &str = "EVERMINT_CLIENT_SECRET";
+
+/// Longest request of a program in bytes.
+const REQUEST_MAX: u64 = 64 << 10;
 
 /// Credential helpers.
 #[derive(Debug, Subcommand)]
@@ -165,6 +168,11 @@ impl CredentialSource {
         let has_file = self.client_secret_file.is_some() || self.token_file.is_some();
         self.client_id.is_some() && !has_file
     }
+}
+
+fn read_request(program: &str) -> Result<String> {
+    let text = std::io::read_to_string(std::io::stdin().lock().take(REQUEST_MAX));
+    text.with_context(|| format!("cannot read {program}'s request from standard input"))
 }
 
 /// The user name with which a host accepts a token as the password.

@@ -22,10 +22,9 @@ use crate::proxies;
 use crate::serve;
 use crate::settings::Settings;
 use crate::view::doctor::CheckResults;
-use crate::view::name;
+use crate::view::{name, text_or};
 use crate::wire;
 
-/// Examples of `doctor`.
 pub const EXAMPLES: &str = "\
 With the settings of a replica (as for `evermint serve`), it also checks that replica's host.
 
@@ -357,11 +356,7 @@ async fn issuers(refreshes: &[v1::RefreshStatus], proxies: &Proxies, findings: &
                 "`evermint explain {}` shows the next steps",
                 refresh.provider
             );
-            let remedy = match refresh.remedy.as_str() {
-                "" => explain.as_str(),
-                remedy => remedy,
-            };
-            findings.warning("credentials", told, remedy);
+            findings.warning("credentials", told, text_or(&refresh.remedy, &explain));
         }
     }
     for (address, what) in hosts {

@@ -3,9 +3,8 @@
 
 use anyhow::Result;
 use clap::Args;
-use evermint_proto::v1;
 
-use super::wait_until_none;
+use super::{cluster, wait_until_none};
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::advised;
@@ -46,9 +45,7 @@ impl ErasureArgs {
 
 /// Returns the replicas whose logs may contain entries up to `position`.
 async fn lacking(position: u64, client: &ClientContext) -> Result<Option<String>> {
-    let request = v1::GetClusterStatusRequest::default();
-    let status = client.gateways.read(request).await?;
-    let replicas = status.replicas.into_iter();
+    let replicas = cluster::ask(client).await?.replicas.into_iter();
     let lacks = replicas.filter(|r| r.erased_position.is_none_or(|erased| erased < position));
     let lacks: Vec<String> = lacks.map(|r| format!("replica {}", r.id)).collect();
     Ok((!lacks.is_empty()).then(|| lacks.join(", ")))

@@ -24,7 +24,13 @@ pub enum InferenceCommand {
     #[command(after_help = SET_EXAMPLES)]
     Set(InferenceSetArgs),
     /// Show a route.
-    Get(InferenceGetArgs),
+    Get {
+        /// The route's name.
+        #[arg(default_value = LOCAL)]
+        name: String,
+        #[command(flatten)]
+        read: ReadArgs,
+    },
     /// List the routes of the workspace.
     #[command(visible_alias = "ls")]
     List,
@@ -52,40 +58,33 @@ pub struct InferenceSetArgs {
     timeout: Option<Time>,
 }
 
-#[derive(Args, Debug)]
-pub struct InferenceGetArgs {
-    /// The route's name.
-    #[arg(default_value = LOCAL)]
-    name: String,
-    #[command(flatten)]
-    read: ReadArgs,
-}
-
 impl InferenceCommand {
     pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Set(args) => set(args, client).await,
-            Self::Get(args) => get(args, client).await,
-            Self::List => list(client).await,
+            Self::Get { name, read } => get(name, read, client).await,
+            Self::List => client.out.show(&v1::ListRoutesResponse {
+                routes: all(client).await?,
+                next_page_token: String::new(),
+            }),
             Self::Delete(args) => delete(args, client).await,
         }
     }
 }
 
 async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
-    let (name, provider) = (args.name.clone(), args.provider.clone());
+    let (name, provider) = (args.name, args.provider);
     let request = v1::SetRouteRequest {
         workspace: client.workspace.clone(),
-        name: args.name,
-        provider: args.provider,
+        name: name.clone(),
+        provider: provider.clone(),
         credential_key: args.credential_key.unwrap_or_default(),
         model: args.model,
         // Rounded up: 0 would mean no limit at all.
         timeout_secs: args.timeout.map_or(0, |t| t.as_millis().div_ceil(1_000)),
     };
     let answer = client.gateways.write(request).await?;
-    client.out.say(&format!("route {name} set"))?;
-    client.out.show(&answer)?;
+    client.out.report(&format!("route {name} set"), &answer)?;
     if !answer.problem.is_empty() {
         note(&format!(
             "warning: calls cannot use the route yet: {}; `evermint provider update {provider}` adds settings (--config) and credentials",
@@ -95,11 +94,11 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
     Ok(())
 }
 
-async fn get(args: InferenceGetArgs, client: &ClientContext) -> Result<()> {
+async fn get(name: String, read: ReadArgs, client: &ClientContext) -> Result<()> {
     let request = v1::GetRouteRequest {
         workspace: client.workspace.clone(),
-        name: args.name,
-        consistent: args.read.consistent,
+        name,
+        consistent: read.consistent,
     };
     client.out.show(&client.gateways.read(request).await?)
 }
@@ -112,13 +111,6 @@ pub(super) async fn all(client: &ClientContext) -> Result<Vec<v1::Route>> {
         page_token,
     };
     all_pages(client, request, |page| (page.routes, page.next_page_token)).await
-}
-
-async fn list(client: &ClientContext) -> Result<()> {
-    client.out.show(&v1::ListRoutesResponse {
-        routes: all(client).await?,
-        next_page_token: String::new(),
-    })
 }
 
 async fn delete(args: DeleteArgs, client: &ClientContext) -> Result<()> {

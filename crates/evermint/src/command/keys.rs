@@ -1,7 +1,7 @@
 //! `evermint keys …`
 
 use anyhow::Result;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use evermint_proto::v1;
 use serde_json::json;
 
@@ -29,47 +29,37 @@ pub enum KeysCommand {
     /// Show key-encryption keys and data keys by name, and the progress of a rotation.
     Status(ReadArgs),
     /// Create a new data key, and encrypt every secret with it in the background.
-    Rotate(KeysRotateArgs),
+    Rotate {
+        /// Wait until all secrets are encrypted with the new key, at most for this time (default 5m).
+        #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
+        wait: Option<Time>,
+    },
     /// Create a new key for signing sandbox tokens. Tokens of the old one stay valid until they expire.
-    RotateSigningKey(SigningArgs),
+    RotateSigningKey {
+        /// Make all tokens of older keys invalid at once: every sandbox then needs a new one.
+        #[arg(long)]
+        revoke: bool,
+    },
     /// Replace the certificate authority of the replicas during operation.
-    ReplaceAuthority(ClusterCaArgs),
-}
-
-#[derive(Args, Debug)]
-pub struct SigningArgs {
-    /// Make all tokens of older keys invalid at once: every sandbox then needs a new one.
-    #[arg(long)]
-    revoke: bool,
-}
-
-#[derive(Args, Debug)]
-pub struct ClusterCaArgs {
-    /// Wait until the old authority is not trusted any more, at most for this time (default 5m).
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
-    wait: Option<Time>,
-}
-
-#[derive(Args, Debug)]
-pub struct KeysRotateArgs {
-    /// Wait until all secrets are encrypted with the new key, at most for this time (default 5m).
-    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
-    wait: Option<Time>,
+    ReplaceAuthority {
+        /// Wait until the old authority is not trusted any more, at most for this time (default 5m).
+        #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
+        wait: Option<Time>,
+    },
 }
 
 impl KeysCommand {
     pub async fn run(self, client: &ClientContext) -> Result<()> {
         match self {
             Self::Status(args) => client.out.show(&status(client, args.consistent).await?),
-            Self::Rotate(args) => rotate(args, client).await,
-            Self::RotateSigningKey(args) => rotate_signing_key(args, client).await,
-            Self::ReplaceAuthority(args) => replace_authority(args, client).await,
+            Self::Rotate { wait } => rotate(wait, client).await,
+            Self::RotateSigningKey { revoke } => rotate_signing_key(revoke, client).await,
+            Self::ReplaceAuthority { wait } => replace_authority(wait, client).await,
         }
     }
 }
 
-async fn rotate_signing_key(args: SigningArgs, client: &ClientContext) -> Result<()> {
-    let revoke = args.revoke;
+async fn rotate_signing_key(revoke: bool, client: &ClientContext) -> Result<()> {
     let request = v1::RotateSigningKeyRequest { revoke };
     let answer = client.gateways.write(request).await?;
     let (key, position) = (answer.signing_key, answer.position);
@@ -82,13 +72,11 @@ async fn rotate_signing_key(args: SigningArgs, client: &ClientContext) -> Result
     client.out.show_as(&result, |page| page.line(text))
 }
 
-async fn replace_authority(args: ClusterCaArgs, client: &ClientContext) -> Result<()> {
-    client
-        .gateways
-        .write(v1::ReplaceAuthorityRequest {})
-        .await?;
+async fn replace_authority(wait: Option<Time>, client: &ClientContext) -> Result<()> {
+    let request = v1::ReplaceAuthorityRequest {};
+    client.gateways.write(request).await?;
     let authority = async || anyhow::Ok(status(client, true).await?.authority.unwrap_or_default());
-    if let Some(bound) = args.wait {
+    if let Some(bound) = wait {
         let waits_for = async || {
             let waits_for = authority().await?.waits_for;
             anyhow::Ok((!waits_for.is_empty()).then_some(waits_for))
@@ -113,10 +101,10 @@ pub(super) async fn status(
     client.gateways.read(request).await
 }
 
-async fn rotate(args: KeysRotateArgs, client: &ClientContext) -> Result<()> {
+async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
     let request = v1::RotateDataKeyRequest {};
     let v1::RotateDataKeyResponse { data_key, position } = client.gateways.write(request).await?;
-    if let Some(bound) = args.wait {
+    if let Some(bound) = wait {
         let left = async || {
             let now = status(client, false).await?;
             let is_done = now.position >= position && now.secrets_to_reseal == 0;
@@ -131,7 +119,7 @@ async fn rotate(args: KeysRotateArgs, client: &ClientContext) -> Result<()> {
         };
         wait_until_none(bound, left, late).await?;
     }
-    let text = match args.wait {
+    let text = match wait {
         Some(_) => format!("all secrets are encrypted with data key {data_key}"),
         None => format!(
             "data key {data_key} encrypts new secrets; `evermint keys status` shows how many secrets \
@@ -139,7 +127,7 @@ async fn rotate(args: KeysRotateArgs, client: &ClientContext) -> Result<()> {
         ),
     };
     // Without --wait, the number of secrets under older keys is unknown.
-    let left = args.wait.map(|_| 0);
+    let left = wait.map(|_| 0);
     let result = json!({ "data_key": data_key, "position": position, "secrets_to_reseal": left });
     client.out.show_as(&result, |page| page.line(text))
 }

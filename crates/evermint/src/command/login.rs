@@ -11,7 +11,7 @@ use clap::Args;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
 use evermint_core::id::CredentialKey;
-use evermint_core::profile::refresh::{Plan, RefreshRequest};
+use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::{Profile, RefreshSpec, TokenUrl};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
@@ -34,7 +34,6 @@ use crate::page::wall_ms;
 use crate::proxies;
 use crate::value::{KeyValue, ValueReader};
 
-/// Examples of `provider login`.
 pub const EXAMPLES: &str = "\
 Examples:
   evermint provider login graph --type microsoft-graph --config AZURE_TENANT_ID=contoso.example \\
@@ -164,15 +163,9 @@ pub async fn login(mut args: LoginArgs, client: &ClientContext) -> Result<ExitCo
         value,
         expires_at_ms: days.map(|days| wall_ms() + days * 86_400_000),
     };
-    let credentials = credentials.into_iter().map(|(name, value)| {
-        let credential = v1::StaticCredential {
-            value,
-            expires_at_ms: None,
-        };
-        (name, credential)
-    });
-    let credentials = credentials.chain([(REFRESH_TOKEN.to_owned(), grant)]);
-    hand_over(args, known.is_some(), config, credentials.collect(), client).await
+    let (mut credentials, _) = provider::statics(credentials, Vec::new())?;
+    credentials.insert(REFRESH_TOKEN.to_owned(), grant);
+    hand_over(args, known.is_some(), config, credentials, client).await
 }
 
 /// Adds the endpoints that a server publishes, and a new client. The profile says whether the provider also needs the
@@ -334,14 +327,10 @@ async fn prepare(
             .collect(),
         ..Default::default()
     };
-    let Plan {
-        login,
-        errors,
-        mut config,
-        ..
-    } = profile.plan(spec, &settings, options);
-    if !errors.is_empty() {
-        return Err(incomplete(spec, &errors));
+    let plan = profile.plan(spec, &settings, options);
+    let (login, mut config) = (plan.login, plan.config);
+    if !plan.errors.is_empty() {
+        return Err(incomplete(spec, &plan.errors));
     }
     config.scopes = login.scopes;
     let or = |name: &str, own: String| settings.get(name).cloned().unwrap_or(own);
@@ -382,14 +371,9 @@ async fn in_browser(args: &LoginArgs, prepared: &Prepared) -> Result<Secret> {
     let listener = match is_here {
         true => {
             let port = redirect.port().unwrap_or(0);
-            let host = redirect
-                .host_str()
-                .unwrap_or_default()
-                .trim_matches(['[', ']']);
-            let host = if host == "localhost" {
-                "127.0.0.1"
-            } else {
-                host
+            let host = match redirect.host_str().unwrap_or_default() {
+                "localhost" => "127.0.0.1",
+                host => host.trim_matches(['[', ']']),
             };
             let listener = TcpListener::bind((host, port)).await;
             let listener = listener.with_context(|| format!("cannot listen on {host}:{port}"))?;

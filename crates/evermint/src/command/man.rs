@@ -23,7 +23,6 @@ pub struct ManArgs {
 }
 
 impl ManArgs {
-    /// Writes the pages.
     pub fn run(self) -> Result<()> {
         let Some(dir) = self.dir else {
             let mut page = Vec::new();

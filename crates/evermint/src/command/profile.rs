@@ -1,6 +1,6 @@
 //! `evermint provider profile …`
 
-use std::io::{IsTerminal as _, Read as _};
+use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::delete_all;
 use crate::cli::ClientContext;
-use crate::exit::usage;
+use crate::exit::{success_if, usage};
 use crate::view::profile::contains;
 
 const EXAMPLES: &str = "\
@@ -25,12 +25,24 @@ Examples:
 pub enum ProfileCommand {
     /// List the profiles that the workspace can use, or search them.
     #[command(visible_alias = "ls")]
-    List(ProfileListArgs),
+    List {
+        /// Only profiles with this text in their names, description, category, variables or strategies.
+        word: Option<String>,
+        #[command(flatten)]
+        scope: ScopeArgs,
+    },
     /// Show a profile.
     #[command(visible_alias = "get")]
-    Show(ShowArgs),
+    Show {
+        /// Its id or an alias.
+        id: String,
+    },
     /// Write profiles as YAML.
-    Export(ProfileExportArgs),
+    Export {
+        /// Their ids or aliases.
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
     /// Import profiles from YAML: all of them, or none.
     #[command(after_help = EXAMPLES)]
     Import(TextArgs),
@@ -40,36 +52,20 @@ pub enum ProfileCommand {
     Update(ProfileUpdateArgs),
     /// Delete imported profiles.
     #[command(visible_alias = "rm")]
-    Delete(ProfileDeleteArgs),
+    Delete {
+        /// Ids of the profiles to delete.
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+        #[command(flatten)]
+        scope: ScopeArgs,
+    },
 }
 
 #[derive(Args, Clone, Copy, Debug)]
-struct ScopeArgs {
+pub struct ScopeArgs {
     /// Use the profiles of the platform, not those of one workspace.
     #[arg(long)]
     platform: bool,
-}
-
-#[derive(Args, Debug)]
-pub struct ProfileListArgs {
-    /// Only profiles with this text in their names, description, category, variables or strategies.
-    #[arg(value_name = "WORD")]
-    word: Option<String>,
-    #[command(flatten)]
-    scope: ScopeArgs,
-}
-
-#[derive(Args, Debug)]
-pub struct ShowArgs {
-    /// Its id or an alias.
-    id: String,
-}
-
-#[derive(Args, Debug)]
-pub struct ProfileExportArgs {
-    /// Their ids or aliases.
-    #[arg(required = true, value_name = "ID")]
-    ids: Vec<String>,
 }
 
 #[derive(Args, Debug)]
@@ -97,26 +93,17 @@ pub struct ProfileUpdateArgs {
     scope: ScopeArgs,
 }
 
-#[derive(Args, Debug)]
-pub struct ProfileDeleteArgs {
-    /// Ids of the profiles to delete.
-    #[arg(required = true, value_name = "ID")]
-    ids: Vec<String>,
-    #[command(flatten)]
-    scope: ScopeArgs,
-}
-
 impl ProfileCommand {
     /// Returns the exit code, which is 1 if a profile has an error.
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         match self {
-            Self::List(args) => list(args, client).await?,
-            Self::Show(args) => client.out.show(&one(args.id, client).await?)?,
-            Self::Export(args) => export(args, client).await?,
+            Self::List { word, scope } => list(&word.unwrap_or_default(), scope, client).await?,
+            Self::Show { id } => client.out.show(&one(id, client).await?)?,
+            Self::Export { ids } => export(ids, client).await?,
             Self::Import(args) => return import(args, client).await,
             Self::Lint(args) => return lint(args, client).await,
             Self::Update(args) => return update(args, client).await,
-            Self::Delete(args) => delete(args, client).await?,
+            Self::Delete { ids, scope } => delete(ids, scope, client).await?,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -131,10 +118,9 @@ pub(super) async fn all(platform: bool, client: &ClientContext) -> Result<Vec<v1
     Ok(client.gateways.read(request).await?.profiles)
 }
 
-async fn list(args: ProfileListArgs, client: &ClientContext) -> Result<()> {
-    let mut profiles = all(args.scope.platform, client).await?;
-    let word = args.word.unwrap_or_default();
-    profiles.retain(|profile| contains(profile, &word));
+async fn list(word: &str, scope: ScopeArgs, client: &ClientContext) -> Result<()> {
+    let mut profiles = all(scope.platform, client).await?;
+    profiles.retain(|profile| contains(profile, word));
     client.out.show(&v1::ListProfilesResponse { profiles })
 }
 
@@ -147,9 +133,9 @@ pub(super) async fn one(id: String, client: &ClientContext) -> Result<v1::GetPro
     client.gateways.read(request).await
 }
 
-async fn export(args: ProfileExportArgs, client: &ClientContext) -> Result<()> {
+async fn export(ids: Vec<String>, client: &ClientContext) -> Result<()> {
     let mut documents = Vec::new();
-    for id in args.ids {
+    for id in ids {
         let found = one(id, client).await?.profile;
         documents.push(found.unwrap_or_default().yaml);
     }
@@ -168,7 +154,7 @@ async fn import(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     };
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
-    Ok(code(answer.imported))
+    Ok(success_if(answer.imported))
 }
 
 async fn lint(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
@@ -179,7 +165,7 @@ async fn lint(args: TextArgs, client: &ClientContext) -> Result<ExitCode> {
     };
     let answer = client.gateways.read(request).await?;
     client.out.show(&answer)?;
-    Ok(code(answer.valid))
+    Ok(success_if(answer.valid))
 }
 
 async fn update(args: ProfileUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
@@ -191,26 +177,19 @@ async fn update(args: ProfileUpdateArgs, client: &ClientContext) -> Result<ExitC
     };
     let answer = client.gateways.write(request).await?;
     client.out.show(&answer)?;
-    Ok(code(answer.updated))
+    Ok(success_if(answer.updated))
 }
 
-async fn delete(args: ProfileDeleteArgs, client: &ClientContext) -> Result<()> {
+async fn delete(ids: Vec<String>, scope: ScopeArgs, client: &ClientContext) -> Result<()> {
     let request = |id| v1::DeleteProfileRequest {
         workspace: client.workspace.clone(),
-        platform: args.scope.platform,
+        platform: scope.platform,
         id,
     };
-    let deleted = delete_all(client, "profile", args.ids, request, |answer| {
+    let deleted = delete_all(client, "profile", ids, request, |answer| {
         (answer.deleted, answer.position)
     });
     client.out.show(&deleted.await?)
-}
-
-fn code(good: bool) -> ExitCode {
-    match good {
-        true => ExitCode::SUCCESS,
-        false => ExitCode::FAILURE,
-    }
 }
 
 /// Reads the files from the arguments.
@@ -253,14 +232,9 @@ fn within(directory: &Path) -> Result<Vec<PathBuf>> {
 
 fn text(path: &Path) -> Result<v1::ProfileText> {
     if path == Path::new("-") {
-        let mut yaml = String::new();
-        std::io::stdin()
-            .read_to_string(&mut yaml)
-            .context("reading standard input")?;
-        return Ok(v1::ProfileText {
-            source: "(standard input)".to_owned(),
-            yaml,
-        });
+        let yaml = std::io::read_to_string(std::io::stdin()).context("reading standard input")?;
+        let source = "(standard input)".to_owned();
+        return Ok(v1::ProfileText { source, yaml });
     }
     let source = path.display().to_string();
     let yaml = std::fs::read_to_string(path).with_context(|| format!("reading {source}"))?;

@@ -8,8 +8,7 @@ use clap::{Args, Subcommand};
 use evermint_core::profile::Profile;
 use evermint_proto::v1;
 
-use super::erasure::ErasureArgs;
-use super::revocation::RevocationRevokeArgs;
+use super::revocation::CleanupArgs;
 use super::settle::{MintOutcome, ProgressLine, settle};
 use super::{GetArgs, ListArgs, PAGE, all_pages, delete_all, login, profile, refresh, trial};
 use crate::cli::ClientContext;
@@ -18,8 +17,8 @@ use crate::duration::Time;
 use crate::exit::usage;
 use crate::out::note;
 use crate::value::{KeyValue, ValueReader, end, unique};
+use crate::view::text_or;
 
-/// Examples of `provider`.
 pub const EXAMPLES: &str = "\
 Examples:
   Vertex AI, by the key file of a service account:
@@ -75,7 +74,13 @@ pub enum ProviderCommand {
     Update(ProviderUpdateArgs),
     /// Delete providers with their credentials.
     #[command(visible_alias = "rm")]
-    Delete(ProviderDeleteArgs),
+    Delete {
+        /// Names within the workspace.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        #[command(flatten)]
+        cleanup: CleanupArgs,
+    },
     /// Configure how credentials are minted, and show their status.
     #[command(subcommand)]
     Refresh(refresh::RefreshCommand),
@@ -104,12 +109,6 @@ struct NameArgs {
     /// The name, as an option.
     #[arg(long = "name", value_name = "NAME")]
     name_flag: Option<String>,
-}
-
-impl NameArgs {
-    fn take(self) -> String {
-        self.name.or(self.name_flag).unwrap_or_default()
-    }
 }
 
 #[derive(Args, Debug)]
@@ -220,17 +219,6 @@ pub struct ProviderUpdateArgs {
     if_version: Option<u64>,
 }
 
-#[derive(Args, Debug)]
-pub struct ProviderDeleteArgs {
-    /// Names within the workspace.
-    #[arg(required = true, value_name = "NAME")]
-    names: Vec<String>,
-    #[command(flatten)]
-    revoke: RevocationRevokeArgs,
-    #[command(flatten)]
-    erasure: ErasureArgs,
-}
-
 impl ProviderCommand {
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         match self {
@@ -240,9 +228,12 @@ impl ProviderCommand {
                 let found = one(&args.name, args.read.consistent, client).await?;
                 client.out.show(&found)?;
             }
-            Self::List(args) => list(&args, client).await?,
+            Self::List(args) => client.out.show(&v1::ListProvidersResponse {
+                providers: all(&args, client).await?,
+                next_page_token: String::new(),
+            })?,
             Self::Update(args) => return update(args, client).await,
-            Self::Delete(args) => return delete(args, client).await,
+            Self::Delete { names, cleanup } => return delete(names, cleanup, client).await,
             Self::Refresh(command) => return command.run(client).await,
             Self::Profile(command) => return command.run(client).await,
             Self::RefreshConfig(args) => return refresh::configure(*args, client).await,
@@ -255,7 +246,7 @@ impl ProviderCommand {
 }
 
 /// Returns the static credentials from the command line, and new expiries of credentials whose values stay.
-fn statics(
+pub(super) fn statics(
     values: BTreeMap<String, String>,
     ends: Vec<(String, u64)>,
 ) -> Result<(
@@ -263,17 +254,14 @@ fn statics(
     BTreeMap<String, u64>,
 )> {
     let mut ends = unique(ends)?;
-    let statics = values
-        .into_iter()
-        .map(|(key, value)| {
-            let expires_at_ms = ends.remove(&key);
-            let credential = v1::StaticCredential {
-                value,
-                expires_at_ms,
-            };
-            (key, credential)
-        })
-        .collect();
+    let mut statics = BTreeMap::new();
+    for (key, value) in values {
+        let credential = v1::StaticCredential {
+            value,
+            expires_at_ms: ends.remove(&key),
+        };
+        statics.insert(key, credential);
+    }
     Ok((statics, ends))
 }
 
@@ -297,8 +285,8 @@ pub(super) async fn profile(kind: &str, client: &ClientContext) -> Result<Profil
 
 async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<ExitCode> {
     let mut reader = ValueReader::default();
-    let mut values = reader.secret(&args.credential)?;
-    let mut config = reader.plain(&args.config)?;
+    let given = reader.secret(&args.credential)?;
+    let config = reader.plain(&args.config)?;
     let found = match args.google.find()? {
         Some(grant) => Discovered {
             origins: vec![grant.origin],
@@ -310,12 +298,10 @@ async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<Exit
         }
         None => Discovered::default(),
     };
-    for (key, value) in found.values {
-        values.entry(key).or_insert(value);
-    }
-    for (key, value) in found.config {
-        config.entry(key).or_insert(value);
-    }
+    // The command line has priority over found values.
+    let mut values = found.values;
+    values.extend(given);
+    let config = found.config.into_iter().chain(config).collect();
     if let Some((_, grant)) = found.refresh {
         values.extend(grant.secret);
     }
@@ -331,7 +317,7 @@ async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<Exit
     }
     let request = v1::CreateProviderRequest {
         workspace: client.workspace.clone(),
-        name: args.name.take(),
+        name: args.name.name.or(args.name.name_flag).unwrap_or_default(),
         r#type: args.r#type,
         config,
         credentials,
@@ -353,13 +339,11 @@ pub(super) async fn register(
     line.show(&format!("registering {}", request.name));
     let answer = client.gateways.write(request).await?;
     drop(line);
-    let written = WrittenProvider {
-        done: "created",
-        provider: answer.provider.unwrap_or_default(),
+    let written = v1::GetProviderResponse {
+        provider: answer.provider,
         position: answer.position,
-        refreshes: answer.refreshes,
     };
-    written.finish(wait, client).await
+    show_minted("created", written, answer.refreshes, wait, client).await
 }
 
 /// Changes a provider, waits for tokens from new material, and shows it with them.
@@ -368,64 +352,47 @@ pub(super) async fn change(
     client: &ClientContext,
 ) -> Result<ExitCode> {
     let answer = client.gateways.write(request).await?;
-    let written = WrittenProvider {
-        done: "updated",
-        provider: answer.provider.unwrap_or_default(),
+    let written = v1::GetProviderResponse {
+        provider: answer.provider,
         position: answer.position,
-        refreshes: answer.refreshes,
     };
-    written.finish(Some(WAIT), client).await
+    show_minted("updated", written, answer.refreshes, Some(WAIT), client).await
 }
 
-/// A created or changed provider.
-struct WrittenProvider {
-    done: &'static str,
-    provider: v1::Provider,
-    position: u64,
-    /// The credentials that are being minted.
-    refreshes: Vec<v1::RefreshStatus>,
-}
-
-impl WrittenProvider {
-    /// Waits for the first tokens, and shows the provider with them.
-    async fn finish(mut self, wait: Option<Time>, client: &ClientContext) -> Result<ExitCode> {
-        let name = self.provider.name.clone();
-        let mut missed = Vec::new();
-        for status in std::mem::take(&mut self.refreshes) {
-            let Some(wait) = wait else { break };
-            let (end, newest) = settle(client, &status, self.position, wait).await?;
-            if end != MintOutcome::Minted {
-                missed.push((end, newest.unwrap_or_else(|| status.clone())));
-            }
-            // The leader has the token, also if another gateway answers.
-            let found = one(&name, true, client).await?.provider;
-            self.provider = found.unwrap_or_default();
+/// Waits for the first tokens of the credentials that are being minted, and shows the provider with them.
+async fn show_minted(
+    done: &str,
+    mut written: v1::GetProviderResponse,
+    minting: Vec<v1::RefreshStatus>,
+    wait: Option<Time>,
+    client: &ClientContext,
+) -> Result<ExitCode> {
+    let provider = written.provider.get_or_insert_default();
+    let name = provider.name.clone();
+    let mut missed = Vec::new();
+    for status in minting {
+        let Some(wait) = wait else { break };
+        let (end, newest) = settle(client, &status, written.position, wait).await?;
+        if end != MintOutcome::Minted {
+            missed.push((end, newest));
         }
-        client.out.say(&format!("provider {name} {}", self.done))?;
-        client.out.show(&v1::GetProviderResponse {
-            provider: Some(self.provider),
-            position: self.position,
-        })?;
-        let mut code = ExitCode::SUCCESS;
-        for (end, status) in missed {
-            code = end.code();
-            let what = format!("{name}/{}", status.credential_key);
-            let wait = wait.unwrap_or_default();
-            note(&format!(
-                "warning: {}: {}",
-                end.told(&what, wait),
-                status.cause
-            ));
-            let remedy = match status.remedy.as_str() {
-                "" => "wait for the next try",
-                remedy => remedy,
-            };
-            note(&format!(
-                "try: {remedy}; `evermint explain {name}` shows the next steps, and `evermint provider update {name} --credential NAME=@FILE` replaces a secret"
-            ));
-        }
-        Ok(code)
+        // The leader has the token, also if another gateway answers.
+        *provider = one(&name, true, client).await?.provider.unwrap_or_default();
     }
+    let done = format!("provider {name} {done}");
+    client.out.report(&done, &written)?;
+    let mut code = ExitCode::SUCCESS;
+    for (end, status) in missed {
+        code = end.code();
+        let what = format!("{name}/{}", status.credential_key);
+        let outcome = end.told(&what, wait.unwrap_or_default());
+        note(&format!("warning: {outcome}: {}", status.cause));
+        let remedy = text_or(&status.remedy, "wait for the next try");
+        note(&format!(
+            "try: {remedy}; `evermint explain {name}` shows the next steps, and `evermint provider update {name} --credential NAME=@FILE` replaces a secret"
+        ));
+    }
+    Ok(code)
 }
 
 pub(super) async fn one(
@@ -449,17 +416,7 @@ pub(super) async fn all(args: &ListArgs, client: &ClientContext) -> Result<Vec<v
         page_size: PAGE,
         page_token,
     };
-    let providers = all_pages(client, request, |page| {
-        (page.providers, page.next_page_token)
-    });
-    providers.await
-}
-
-async fn list(args: &ListArgs, client: &ClientContext) -> Result<()> {
-    client.out.show(&v1::ListProvidersResponse {
-        providers: all(args, client).await?,
-        next_page_token: String::new(),
-    })
+    all_pages(client, request, |p| (p.providers, p.next_page_token)).await
 }
 
 async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
@@ -491,21 +448,18 @@ async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<Exit
     change(request, client).await
 }
 
-async fn delete(args: ProviderDeleteArgs, client: &ClientContext) -> Result<ExitCode> {
+async fn delete(
+    names: Vec<String>,
+    cleanup: CleanupArgs,
+    client: &ClientContext,
+) -> Result<ExitCode> {
     let request = |name| v1::DeleteProviderRequest {
         workspace: client.workspace.clone(),
         name,
-        revoke: args.revoke.revoke,
+        revoke: cleanup.revoke,
     };
-    let deleted = delete_all(client, "provider", args.names, request, |answer| {
+    let deleted = delete_all(client, "provider", names, request, |answer| {
         (answer.deleted, answer.position)
     });
-    let mut done = deleted.await?;
-    for deletion in done.deletions.iter_mut().filter(|d| d.deleted) {
-        deletion.revocations = args.revoke.outcome(deletion.position, client).await?;
-    }
-    client.out.show(&done)?;
-    args.erasure.wait(&done, client).await?;
-    let revocations = done.deletions.into_iter().flat_map(|d| d.revocations);
-    Ok(args.revoke.code(&revocations.collect::<Vec<_>>()))
+    cleanup.finish(deleted.await?, client).await
 }

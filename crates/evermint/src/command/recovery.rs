@@ -14,7 +14,7 @@ use tonic::Streaming;
 
 use crate::cli::ClientContext;
 use crate::exit::usage;
-use crate::out::Out;
+use crate::out::OutputFormat;
 use crate::page::{Cell, Tone};
 use crate::settings::{Layer, Settings};
 use crate::wire;
@@ -122,7 +122,7 @@ async fn copy(mut pieces: Streaming<v1::BackupResponse>, to: &mut impl Write) ->
 }
 
 /// Creates a new, empty cluster.
-pub(super) async fn init(args: InitArgs, out: Out) -> Result<()> {
+pub(super) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
     let settings = settings(args.config.as_deref(), args.data_dir)?;
     wire::restart::init(&settings).await?;
     let dir = &settings.data_dir;
@@ -134,21 +134,21 @@ pub(super) async fn init(args: InitArgs, out: Out) -> Result<()> {
 }
 
 /// Creates a new cluster from a backup.
-pub(super) async fn restore(args: RestoreArgs, out: Out) -> Result<()> {
+pub(super) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
     let restarted = wire::restart::restore(&settings, &args.backup).await?;
     show(&settings, &restarted, out)
 }
 
 /// Creates a new cluster from one data directory.
-pub(super) async fn recover(args: RecoverArgs, out: Out) -> Result<()> {
+pub(super) async fn recover(args: RecoverArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
     let restarted = wire::restart::recover(&settings, &args.survivor).await?;
     show(&settings, &restarted, out)
 }
 
 /// Shows the new cluster, and how many credentials are not refreshed before an operator says so.
-fn show(settings: &Settings, restarted: &Restarted, out: Out) -> Result<()> {
+fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result<()> {
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
     let stopped = restarted.stopped.len();
     let result = json!({ "data_dir": dir, "replica": replica, "stopped": stopped });

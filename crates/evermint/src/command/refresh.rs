@@ -7,17 +7,15 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
 use evermint_core::strategy::Strategy;
-use evermint_core::time::millis;
 use evermint_minter::refresher;
 use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind;
 use serde_json::json;
 
-use super::erasure::ErasureArgs;
 use super::provider;
-use super::revocation::{self, RevocationRevokeArgs};
+use super::revocation::{self, CleanupArgs};
 use super::settle::{MintOutcome, settle};
-use super::{ListArgs, ReadArgs, only_key};
+use super::{ListArgs, ReadArgs, delete_all, only_key};
 use crate::cli::ClientContext;
 use crate::discover::GoogleArgs;
 use crate::duration::Time;
@@ -26,9 +24,7 @@ use crate::out::note;
 use crate::page::Style;
 use crate::value::{KeyValue, ValueReader, end, moment, unique};
 use crate::view::refresh::RefreshView;
-use crate::view::{Deletion, Deletions};
 
-/// Examples of `provider refresh configure`.
 pub const CONFIGURE_EXAMPLES: &str = "\
 Examples:
   evermint provider refresh configure graph --credential-key MS_GRAPH_ACCESS_TOKEN \\
@@ -61,7 +57,10 @@ pub enum RefreshCommand {
     /// Show a response of the issuer that could not be read. It may contain a new refresh token.
     Response(ResponseArgs),
     /// Show the results of revocations at issuers (`--revoke`).
-    Revocations(revocation::RevocationListArgs),
+    Revocations {
+        /// Name of the provider, which may be deleted; all of the workspace if not given.
+        provider: Option<String>,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -158,12 +157,18 @@ pub struct RefreshStatusArgs {
 }
 
 #[derive(Args, Debug)]
-pub struct RefreshRotateArgs {
+struct RefreshName {
     /// The provider's name.
     provider: String,
     /// Key of the credential; may be omitted if the provider has only one refresh.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
+}
+
+#[derive(Args, Debug)]
+pub struct RefreshRotateArgs {
+    #[command(flatten)]
+    name: RefreshName,
     /// Wait for the outcome, at most for this time. The exit code is 0 if a value was minted, 1 if the mint
     /// failed, and 3 if there was no outcome in time or the mint is in doubt.
     #[arg(
@@ -194,18 +199,13 @@ pub struct RefreshDeleteArgs {
     #[arg(long, value_name = "KEY")]
     credential_key: String,
     #[command(flatten)]
-    revoke: RevocationRevokeArgs,
-    #[command(flatten)]
-    erasure: ErasureArgs,
+    cleanup: CleanupArgs,
 }
 
 #[derive(Args, Debug)]
 pub struct ResponseArgs {
-    /// The provider's name.
-    provider: String,
-    /// Key of the credential; may be omitted if the provider has only one refresh.
-    #[arg(long, value_name = "KEY")]
-    credential_key: Option<String>,
+    #[command(flatten)]
+    name: RefreshName,
     /// Show the response with its secrets. Otherwise only its length is shown.
     #[arg(long)]
     reveal: bool,
@@ -233,7 +233,7 @@ impl RefreshCommand {
             Self::Rotate(args) => return rotate(args, client).await,
             Self::Delete(args) => return delete(args, client).await,
             Self::Response(args) => response(args, client).await?,
-            Self::Revocations(args) => revocation::show(args, client).await?,
+            Self::Revocations { provider } => revocation::show(provider, client).await?,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -281,11 +281,7 @@ impl ConfigureArgs {
         let strategy = match &found {
             Some(grant) => grant.strategy.to_string(),
             // Some tools write the names with underscores.
-            None => self
-                .strategy
-                .as_deref()
-                .unwrap_or_default()
-                .replace('_', "-"),
+            None => self.strategy.clone().unwrap_or_default().replace('_', "-"),
         };
         let (material, mut secret_material) = self.material(&strategy)?;
         let ends = self.material_expires_at.into_iter();
@@ -293,9 +289,7 @@ impl ConfigureArgs {
         let mut scopes = self.scope;
         if let Some(grant) = found {
             note(&format!("found {}", grant.origin));
-            grant.secret.into_iter().for_each(|(key, value)| {
-                secret_material.entry(key).or_insert(value);
-            });
+            secret_material = grant.secret.into_iter().chain(secret_material).collect();
             if scopes.is_empty() && !material.contains_key("target_audience") {
                 scopes = grant.scopes;
             }
@@ -323,67 +317,43 @@ impl ConfigureArgs {
 
 /// Whether the strategy treats this material as secret.
 fn knows_as_secret(strategy: &str, material: &str) -> bool {
-    let strategy = strategy.parse::<Strategy>();
-    strategy.is_ok_and(|strategy| {
-        let field = refresher(strategy).schema().field(material);
-        field.is_some_and(|field| field.secret)
-    })
+    let field = |strategy: Strategy| refresher(strategy).schema().field(material);
+    matches!(strategy.parse().map(field), Ok(Some(field)) if field.secret)
 }
 
 pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<ExitCode> {
     let wait = args.wait;
     let request = args.request(&client.workspace)?;
     let answer = client.gateways.write(request).await?;
-    let (status, position) = (answer.status.unwrap_or_default(), answer.position);
+    let view = RefreshView::new(answer.status, answer.position);
     // If an operator gives the expiry of the current value, no mint is due now.
-    let is_vouched = status.wanted() == v1::Reason::Due;
-    if let Some(wait) = wait.filter(|_| !is_vouched) {
-        return await_mint(client, status, position, wait, false).await;
-    }
-    let next = if is_vouched {
-        ""
-    } else {
-        "; its first mint is due"
+    let is_vouched = view.refresh.wanted() == v1::Reason::Due;
+    let next = match wait {
+        _ if is_vouched => "",
+        Some(wait) => return await_mint(client, view, wait, false).await,
+        None => "; its first mint is due",
     };
-    let (provider, key) = (&status.provider, &status.credential_key);
-    client
-        .out
-        .say(&format!("refresh of {provider}/{key} configured{next}"))?;
-    client.out.show(&RefreshView {
-        outcome: None,
-        revocations: Vec::new(),
-        refresh: status,
-        position,
-    })?;
+    let done = format!("refresh of {} configured{next}", view.name());
+    client.out.report(&done, &view)?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits for the mint that was requested at `position`, and shows its outcome.
+/// Waits for the mint that was requested at the position of `view`, and shows its outcome.
 async fn await_mint(
     client: &ClientContext,
-    status: v1::RefreshStatus,
-    position: u64,
+    mut view: RefreshView,
     wait: Time,
     revoke: bool,
 ) -> Result<ExitCode> {
     let started = Instant::now();
-    let (end, newest) = settle(client, &status, position, wait).await?;
-    let revocations = match revoke && end == MintOutcome::Minted {
-        true => {
-            let left = wait.get().saturating_sub(started.elapsed());
-            revocation::ended(position, Some(Time::millis(millis(left))), client).await?
-        }
-        false => Vec::new(),
-    };
-    let refresh = newest.unwrap_or(status);
-    let name = format!("{}/{}", refresh.provider, refresh.credential_key);
-    client.out.say(&end.told(&name, wait))?;
-    client.out.show(&RefreshView {
-        outcome: Some(end.as_str()),
-        revocations,
-        refresh,
-        position,
-    })?;
+    let (end, newest) = settle(client, &view.refresh, view.position, wait).await?;
+    if revoke && end == MintOutcome::Minted {
+        let left = wait.get().saturating_sub(started.elapsed());
+        view.revocations = revocation::ended(view.position, left, client).await?;
+    }
+    view.refresh = newest;
+    view.outcome = Some(end.into());
+    client.out.report(&end.told(&view.name(), wait), &view)?;
     Ok(end.code())
 }
 
@@ -450,52 +420,39 @@ pub async fn status(args: RefreshStatusArgs, client: &ClientContext) -> Result<(
 }
 
 /// Returns the given credential, or the only one of the provider with a refresh.
-async fn key_or_only(
-    client: &ClientContext,
-    provider: &str,
-    key: Option<String>,
-) -> Result<String> {
-    match key {
-        Some(key) => Ok(key),
-        None => {
-            let refreshes = statuses(client, provider, "", false).await?.refreshes;
-            only_key(provider, refreshes.into_iter().map(|r| r.credential_key))
-        }
+async fn key_or_only(client: &ClientContext, name: &RefreshName) -> Result<String> {
+    if let Some(key) = &name.credential_key {
+        return Ok(key.clone());
     }
+    let all = statuses(client, &name.provider, "", false).await?.refreshes;
+    only_key(&name.provider, all.into_iter().map(|r| r.credential_key))
 }
 
 pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<ExitCode> {
-    let credential_key = key_or_only(client, &args.provider, args.credential_key).await?;
     let request = v1::RotateCredentialRequest {
         workspace: client.workspace.clone(),
-        provider: args.provider,
-        credential_key,
+        credential_key: key_or_only(client, &args.name).await?,
+        provider: args.name.provider,
         wait_ms: 0,
         revoke_after_ms: args.revoke.map(Time::as_millis),
     };
     let answer = client.gateways.write(request).await?;
-    let (status, position) = (answer.status.unwrap_or_default(), answer.position);
+    let mut view = RefreshView::new(answer.status, answer.position);
     if let Some(wait) = args.wait {
-        return await_mint(client, status, position, wait, args.revoke.is_some()).await;
+        return await_mint(client, view, wait, args.revoke.is_some()).await;
     }
-    let (provider, key) = (&status.provider, &status.credential_key);
-    client.out.say(&format!("{provider}/{key} is due now"))?;
-    client.out.show(&RefreshView {
-        outcome: Some("due"),
-        revocations: Vec::new(),
-        refresh: status,
-        position,
-    })?;
+    view.outcome = Some(MintOutcome::Due.into());
+    let done = format!("{} is due now", view.name());
+    client.out.report(&done, &view)?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Asks one gateway after the other: only the replica that received the response has it.
 async fn response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
-    let credential_key = key_or_only(client, &args.provider, args.credential_key).await?;
     let request = v1::GetUnreadResponseRequest {
         workspace: client.workspace.clone(),
-        provider: args.provider,
-        credential_key,
+        credential_key: key_or_only(client, &args.name).await?,
+        provider: args.name.provider,
     };
     let mut missed = None;
     for _ in 0..client.gateways.count() {
@@ -523,28 +480,16 @@ async fn response(args: ResponseArgs, client: &ClientContext) -> Result<()> {
 
 async fn delete(args: RefreshDeleteArgs, client: &ClientContext) -> Result<ExitCode> {
     let name = format!("{}/{}", args.provider, args.credential_key);
-    let request = v1::DeleteRefreshRequest {
+    let request = |_| v1::DeleteRefreshRequest {
         workspace: client.workspace.clone(),
-        provider: args.provider,
-        credential_key: args.credential_key,
-        revoke: args.revoke.revoke,
+        provider: args.provider.clone(),
+        credential_key: args.credential_key.clone(),
+        revoke: args.cleanup.revoke,
     };
-    let answer = client.gateways.write(request).await?;
-    let done = Deletions {
-        kind: "refresh of",
-        deletions: vec![Deletion {
-            name,
-            deleted: answer.deleted,
-            position: answer.position,
-            revocations: match answer.deleted {
-                true => args.revoke.outcome(answer.position, client).await?,
-                false => Vec::new(),
-            },
-        }],
-    };
-    client.out.show(&done)?;
-    args.erasure.wait(&done, client).await?;
-    Ok(args.revoke.code(&done.deletions[0].revocations))
+    let deleted = delete_all(client, "refresh of", vec![name], request, |answer| {
+        (answer.deleted, answer.position)
+    });
+    args.cleanup.finish(deleted.await?, client).await
 }
 
 #[cfg(test)]

@@ -9,16 +9,18 @@ use evermint_proto::v1;
 use evermint_proto::v1::revocation::State;
 use tokio::time::Instant;
 
+use super::erasure::ErasureArgs;
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::NO_OUTCOME;
+use crate::view::Deletions;
 
 /// Interval between checks.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
 /// Options of delete commands.
 #[derive(Args, Debug)]
-pub struct RevocationRevokeArgs {
+pub struct CleanupArgs {
     /// Also let the issuer revoke the grant and the token (RFC 7009), with a limited number of tries. The
     /// token is not served any more.
     #[arg(long)]
@@ -34,30 +36,28 @@ pub struct RevocationRevokeArgs {
         default_missing_value = "60s"
     )]
     wait: Option<Time>,
+    #[command(flatten)]
+    erasure: ErasureArgs,
 }
 
-impl RevocationRevokeArgs {
-    /// Returns the revocations that the command at `position` requested, with their results; waits for their
-    /// ends if requested.
-    pub(super) async fn outcome(
-        &self,
-        position: u64,
-        client: &ClientContext,
-    ) -> Result<Vec<v1::Revocation>> {
-        match self.revoke {
-            true => ended(position, self.wait, client).await,
-            false => Ok(Vec::new()),
+impl CleanupArgs {
+    /// Shows the deletions with their revocations. Waits for revocations and erasure, if requested.
+    pub async fn finish(&self, mut done: Deletions, client: &ClientContext) -> Result<ExitCode> {
+        let bound = self.wait.unwrap_or_default().get();
+        for deletion in &mut done.deletions {
+            if self.revoke && deletion.deleted {
+                deletion.revocations = ended(deletion.position, bound, client).await?;
+            }
         }
-    }
-
-    /// The exit code of a delete with these revocations.
-    pub(super) fn code(&self, revocations: &[v1::Revocation]) -> ExitCode {
-        let has = |state| revocations.iter().any(|r| r.state() == state);
-        match self.wait {
+        client.out.show(&done)?;
+        self.erasure.wait(&done, client).await?;
+        let revocations = done.deletions.iter().flat_map(|d| &d.revocations);
+        let has = |state| revocations.clone().any(|r| r.state() == state);
+        Ok(match self.wait {
             Some(_) if has(State::NotRevoked) => ExitCode::FAILURE,
             Some(_) if has(State::Open) => ExitCode::from(NO_OUTCOME),
             Some(_) | None => ExitCode::SUCCESS,
-        }
+        })
     }
 }
 
@@ -65,10 +65,10 @@ impl RevocationRevokeArgs {
 /// is due within `bound`, or after `bound`.
 pub(super) async fn ended(
     position: u64,
-    bound: Option<Time>,
+    bound: Duration,
     client: &ClientContext,
 ) -> Result<Vec<v1::Revocation>> {
-    let deadline = Instant::now() + bound.map_or(Duration::ZERO, Time::get);
+    let deadline = Instant::now() + bound;
     loop {
         let answer = list("", position, client).await?;
         let left = deadline.saturating_duration_since(Instant::now());
@@ -98,13 +98,7 @@ async fn list(
     client.gateways.read(request).await
 }
 
-#[derive(Args, Debug)]
-pub struct RevocationListArgs {
-    /// Name of the provider, which may be deleted; all of the workspace if not given.
-    provider: Option<String>,
-}
-
-pub(super) async fn show(args: RevocationListArgs, client: &ClientContext) -> Result<()> {
-    let answer = list(args.provider.as_deref().unwrap_or_default(), 0, client).await?;
+pub(super) async fn show(provider: Option<String>, client: &ClientContext) -> Result<()> {
+    let answer = list(&provider.unwrap_or_default(), 0, client).await?;
     client.out.show(&answer)
 }

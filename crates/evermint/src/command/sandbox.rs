@@ -20,6 +20,7 @@ use crate::out::note;
 use crate::value::unique;
 use crate::view::bundle::Bundle;
 use crate::view::environment::EnvironmentView;
+use crate::view::text_or;
 
 /// Delay between attempts to follow a bundle again.
 const RESUME: Duration = Duration::from_millis(500);
@@ -53,7 +54,10 @@ pub enum SandboxCommand {
     /// Create a token for a sandbox, which can read only its own bundle with it.
     Token(token::IssueArgs),
     /// Make all existing tokens of a sandbox invalid.
-    Revoke(token::TokenRevokeArgs),
+    Revoke {
+        /// The sandbox's name.
+        sandbox: String,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -139,7 +143,7 @@ impl SandboxCommand {
             Self::Environment(args) => environment(args, client).await,
             Self::Watch(args) => watch(args, client).await,
             Self::Token(args) => token::issue(args, client).await,
-            Self::Revoke(args) => token::revoke(args, client).await,
+            Self::Revoke { sandbox } => token::revoke(sandbox, client).await,
         }
     }
 }
@@ -158,8 +162,7 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
         }),
     };
     let answer = client.gateways.write(request).await?;
-    client.out.say(&done)?;
-    client.out.show(&answer)
+    client.out.report(&done, &answer)
 }
 
 async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {
@@ -208,10 +211,8 @@ async fn attach(args: AttachArgs, client: &ClientContext) -> Result<()> {
     };
     let answer = client.gateways.write(request).await?;
     let already = if answer.attached { "" } else { " already" };
-    client.out.say(&format!(
-        "provider {provider} is{already} attached to sandbox {sandbox}"
-    ))?;
-    client.out.show(&answer)
+    let done = format!("provider {provider} is{already} attached to sandbox {sandbox}");
+    client.out.report(&done, &answer)
 }
 
 async fn detach(args: AttachArgs, client: &ClientContext) -> Result<()> {
@@ -224,13 +225,10 @@ async fn detach(args: AttachArgs, client: &ClientContext) -> Result<()> {
     };
     let answer = client.gateways.write(request).await?;
     let done = match answer.detached {
-        true => "is detached from",
-        false => "was not attached to",
+        true => format!("provider {provider} is detached from sandbox {sandbox}"),
+        false => format!("provider {provider} was not attached to sandbox {sandbox}"),
     };
-    client
-        .out
-        .say(&format!("provider {provider} {done} sandbox {sandbox}"))?;
-    client.out.show(&answer)
+    client.out.report(&done, &answer)
 }
 
 async fn bundle(args: BundleArgs, client: &ClientContext) -> Result<()> {
@@ -285,10 +283,7 @@ async fn register_first(name: &str, client: &ClientContext) -> Result<bool> {
     note(&format!(
         "registered {name}, the first sandbox of workspace {}, with the providers of its routes: {}",
         client.workspace,
-        match providers.as_slice() {
-            [] => "none".to_owned(),
-            providers => providers.join(", "),
-        }
+        text_or(&providers.join(", "), "none")
     ));
     Ok(true)
 }
@@ -324,9 +319,8 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
             .await;
         let mut stream = match (opened, followed) {
             (Ok(stream), _) => stream,
-            (Err(error), _) if spent => return Err(error),
             // The cluster may be restarting.
-            (Err(error), Some(at)) if at.elapsed() < TIMEOUT => {
+            (Err(error), Some(at)) if !spent && at.elapsed() < TIMEOUT => {
                 note(&format!("{error:#}; trying again"));
                 tokio::time::sleep(RESUME).await;
                 continue;
@@ -363,22 +357,17 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
                 return Ok(());
             }
         };
-        match ended {
-            Some(status) if status.code() == Code::Unauthenticated && received => {
+        match ended.as_ref().map(|status| (status.code(), status)) {
+            Some((Code::Unauthenticated, _)) if received => {
                 spent = true;
                 continue;
             }
             // The sandbox or its permission is gone.
-            Some(status)
-                if matches!(
-                    status.code(),
-                    Code::NotFound | Code::Unauthenticated | Code::PermissionDenied
-                ) =>
-            {
-                return Err(explain(&url, &status));
+            Some((Code::NotFound | Code::Unauthenticated | Code::PermissionDenied, status)) => {
+                return Err(explain(&url, status));
             }
             // This gateway is gone, or cannot serve any more: continue with the next one.
-            Some(status) => note(&format!(
+            Some((_, status)) => note(&format!(
                 "{url}: {}; trying another replica",
                 status.message()
             )),

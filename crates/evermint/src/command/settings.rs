@@ -30,14 +30,12 @@ impl SettingsCommand {
         let settings = match self {
             Self::Get => {
                 let request = v1::GetClusterStatusRequest::default();
-                let status = client.gateways.read(request).await?;
-                status.settings
+                client.gateways.read(request).await?.settings
             }
             Self::Set(args) => {
                 let changes = changes(&args.changes)?;
                 let request = v1::ChangeSettingsRequest { changes };
-                let changed = client.gateways.write(request).await?;
-                changed.settings
+                client.gateways.write(request).await?.settings
             }
         };
         let settings = settings.context("the cluster has no settings yet")?;

@@ -33,11 +33,6 @@ pub(super) enum MintOutcome {
 }
 
 impl MintOutcome {
-    /// The name in JSON.
-    pub(super) fn as_str(self) -> &'static str {
-        self.into()
-    }
-
     /// The outcome as text.
     pub(super) fn told(self, what: &str, bound: Time) -> String {
         match self {
@@ -68,11 +63,8 @@ impl MintOutcome {
             return Some(Self::InDoubt);
         }
         let is_request = |reason| matches!(reason, v1::Reason::Rotate | v1::Reason::First);
-        let is_minting = status
-            .ticket
-            .as_ref()
-            .is_some_and(|t| is_request(t.reason()));
-        if is_minting || is_request(status.wanted()) {
+        let minting = status.ticket.as_ref().map(v1::Ticket::reason);
+        if minting.is_some_and(is_request) || is_request(status.wanted()) {
             return None;
         }
         Some(match status.failures {
@@ -83,36 +75,37 @@ impl MintOutcome {
 }
 
 /// Waits at most `bound` for the mint that was requested at `position`, and shows the progress on a terminal. `requested`
-/// is the status after the request. Returns the newest status, if the refresh still exists.
+/// is the status after the request. Returns the newest known status.
 pub(super) async fn settle(
     client: &ClientContext,
     requested: &v1::RefreshStatus,
     position: u64,
     bound: Time,
-) -> Result<(MintOutcome, Option<v1::RefreshStatus>)> {
+) -> Result<(MintOutcome, v1::RefreshStatus)> {
     let started = Instant::now();
     let mut line = ProgressLine::default();
     let mut newest = None;
-    loop {
+    let end = loop {
         let (provider, key) = (&requested.provider, &requested.credential_key);
         let answer = statuses(client, provider, key, false).await?;
         // Replicas that are behind do not know the request yet.
         if answer.position >= position {
             let Some(status) = answer.refreshes.into_iter().next() else {
-                return Ok((MintOutcome::Voided, newest));
+                break MintOutcome::Voided;
             };
             if let Some(end) = MintOutcome::of(&status, requested.authorization_epoch) {
-                return Ok((end, Some(status)));
+                return Ok((end, status));
             }
             newest = Some(status);
         }
         let elapsed = started.elapsed();
         if elapsed >= bound.get() {
-            return Ok((MintOutcome::Due, newest));
+            break MintOutcome::Due;
         }
         line.show(&progress(newest.as_ref(), elapsed));
         tokio::time::sleep(LOOK_EVERY.min(bound.get() - elapsed)).await;
-    }
+    };
+    Ok((end, newest.unwrap_or_else(|| requested.clone())))
 }
 
 fn progress(status: Option<&v1::RefreshStatus>, elapsed: Duration) -> String {

@@ -18,7 +18,6 @@ use crate::page::wall_ms;
 use crate::serve;
 use crate::settings::Settings;
 
-/// Examples of `support-bundle`.
 pub const EXAMPLES: &str = "\
 The archive has the status of cluster and credentials, the newest audit records, metrics, the findings of
 `evermint doctor`, and settings. It has no tokens, keys or material. Look at it before you send it: it names
@@ -67,7 +66,6 @@ impl Archive {
 }
 
 impl SupportBundleArgs {
-    /// Writes the archive.
     pub async fn run(self, client: &ClientContext) -> Result<()> {
         let cannot = || format!("cannot write {}", self.out.display());
         let file = File::create_new(&self.out).with_context(cannot)?;

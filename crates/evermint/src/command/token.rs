@@ -29,12 +29,6 @@ pub struct IssueArgs {
     out: Option<PathBuf>,
 }
 
-#[derive(Args, Debug)]
-pub struct TokenRevokeArgs {
-    /// The sandbox's name.
-    sandbox: String,
-}
-
 pub(super) async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()> {
     let certificate = args.certificate.as_deref().map(read_file).transpose()?;
     let request = v1::IssueSandboxTokenRequest {
@@ -49,12 +43,11 @@ pub(super) async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()>
     client.out.show(&token)
 }
 
-pub(super) async fn revoke(args: TokenRevokeArgs, client: &ClientContext) -> Result<()> {
+pub(super) async fn revoke(sandbox: String, client: &ClientContext) -> Result<()> {
     let request = v1::RevokeSandboxTokensRequest {
         workspace: client.workspace.clone(),
-        sandbox: args.sandbox,
+        sandbox: sandbox.clone(),
     };
-    let sandbox = request.sandbox.clone();
     let position = client.gateways.write(request).await?.position;
     let text = format!("all tokens of sandbox {sandbox} are revoked; their open streams end");
     let result = json!({ "sandbox": sandbox, "position": position });

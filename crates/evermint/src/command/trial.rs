@@ -9,10 +9,9 @@ use evermint_proto::v1;
 use super::provider;
 use crate::cli::ClientContext;
 use crate::duration::Time;
-use crate::exit::advised;
+use crate::exit::{advised, success_if};
 use crate::view::trial::{Many, Trial};
 
-/// Examples of `provider test`.
 pub const EXAMPLES: &str = "\
 Examples:
   evermint provider test vertex
@@ -43,9 +42,7 @@ pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
         Some(key) => vec![key],
         None => keys(client, &args.provider).await?,
     };
-    let mut many = Many {
-        credentials: Vec::new(),
-    };
+    let mut many = Many::default();
     for credential_key in keys {
         let request = v1::TestCredentialRequest {
             workspace: client.workspace.clone(),
@@ -63,7 +60,7 @@ pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
     }
     client.out.show(&many)?;
     let failed = many.credentials.iter().any(Trial::has_failed);
-    Ok(ExitCode::from(u8::from(failed)))
+    Ok(success_if(!failed))
 }
 
 /// The keys of a provider's credentials.

@@ -3,21 +3,15 @@
 use evermint_proto::v1;
 use evermint_proto::v1::audit_record::Event;
 use evermint_proto::v1::mint_event::End;
-use serde::Serialize;
 
-use super::name;
+use super::{name, text_or};
 use crate::chain::{Chains, RecordChain};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row, Tone, absolute};
 
 /// The name of a credential. The provider's name is empty if the provider was deleted.
 fn credential(provider: &str, provider_id: &str, key: &str) -> String {
-    let provider = if provider.is_empty() {
-        provider_id
-    } else {
-        provider
-    };
-    format!("{provider}/{key}")
+    format!("{}/{key}", text_or(provider, provider_id))
 }
 
 pub(super) fn mint_result(mint: &v1::MintEvent) -> String {
@@ -100,14 +94,10 @@ impl Render for v1::AuditRecord {
 }
 
 /// The answer of `audit verify`.
-#[derive(Debug, Serialize)]
-#[serde(transparent)]
-pub struct Verified(pub Chains);
-
-impl Render for Verified {
+impl Render for Chains {
     fn render(&self, page: &mut Page) {
-        show(page, "security", &self.0.security);
-        show(page, "routine", &self.0.routine);
+        show(page, "security", &self.security);
+        show(page, "routine", &self.routine);
     }
 }
 

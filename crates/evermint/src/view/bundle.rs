@@ -10,7 +10,7 @@ use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
 use super::environment::{endpoint, problems};
-use super::{name, text_cell, verdict_cell};
+use super::{name, paragraph, text_cell, verdict_cell};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row, Tone, span};
 
@@ -36,13 +36,11 @@ fn upstream(r: &v1::ResolvedRoute, _: &Page) -> Row {
 
 fn credential_row(c: &v1::BundleCredential, page: &Page) -> Row {
     let token = c.token.as_ref();
-    let generation = token.map(|t| t.generation.into());
-    let expires = token.map(|t| page.end(t.expires_at_ms));
     vec![
         ("PROVIDER", c.provider.as_str().into()),
         ("CREDENTIAL", c.key.as_str().into()),
-        ("GENERATION", generation.unwrap_or_else(Cell::none)),
-        ("EXPIRES", expires.unwrap_or_else(Cell::none)),
+        ("GENERATION", token.map(|t| t.generation).into()),
+        ("EXPIRES", token.map(|t| page.end(t.expires_at_ms)).into()),
         ("TOKEN", token_cell(token, c.unavailable.as_ref())),
     ]
 }
@@ -94,22 +92,6 @@ fn auth(auth: Option<&v1::Auth>) -> Cell {
     }
 }
 
-fn routes(routes: &[v1::ResolvedRoute], page: &mut Page) {
-    page.line("");
-    page.table(routes, "", route);
-    page.line("");
-    page.table(routes, "", upstream);
-}
-
-fn credentials(credentials: &[v1::BundleCredential], page: &mut Page) {
-    page.line("");
-    page.table(
-        credentials,
-        "no credentials; add some with `evermint sandbox attach SANDBOX PROVIDER`",
-        credential_row,
-    );
-}
-
 fn variables(bundle: &v1::Bundle, page: &mut Page) {
     let secret = bundle.credentials.iter().flat_map(|c| {
         c.variables.iter().map(|variable| {
@@ -155,19 +137,21 @@ impl Render for Bundle {
             ("staleness", span(self.answer.staleness_ms).into()),
         ]);
         if !bundle.routes.is_empty() {
-            routes(&bundle.routes, page);
+            for row in [route, upstream] {
+                page.line("");
+                page.table(&bundle.routes, "", row);
+            }
         }
-        credentials(&bundle.credentials, page);
+        page.line("");
+        let empty = "no credentials; add some with `evermint sandbox attach SANDBOX PROVIDER`";
+        page.table(&bundle.credentials, empty, credential_row);
         variables(bundle, page);
         problems(&bundle.problems, page);
         // Tokens have separate lines, because tables cut long texts.
         let tokens = bundle.credentials.iter().filter_map(|c| c.token.as_ref());
-        let values: Vec<_> = tokens.flat_map(|t| &t.values).collect();
-        if self.reveal && !values.is_empty() {
-            page.line("");
-            for (key, value) in values {
-                page.line(format!("{key}={value}"));
-            }
+        if self.reveal {
+            let values = tokens.flat_map(|t| &t.values);
+            paragraph(values.map(|(key, value)| format!("{key}={value}")), page);
         }
     }
 }

@@ -6,7 +6,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::client::Login;
 use serde::Serialize;
 
-use super::text_cell;
+use super::{text_cell, text_or};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row, absolute, span};
 
@@ -86,30 +86,16 @@ impl Render for ClientView {
         if let Some(path) = &self.client_secret_file {
             fields.push(("client_secret", format!("in {}", path.display()).into()));
         }
+        let min_lifetime = Some(c.min_lifetime_ms).filter(|ms| *ms > 0);
+        let expires = c.expires_at_ms.map_or("never".to_owned(), absolute);
         fields.extend([
             ("name", Cell::from(c.name.as_str())),
             ("workspace", c.workspace.as_str().into()),
             ("may read", text_cell(&c.credentials.join(", "))),
             ("logs in by", login(c)),
-            (
-                "networks",
-                match c.networks.is_empty() {
-                    true => "all".into(),
-                    false => c.networks.join(", ").into(),
-                },
-            ),
-            (
-                "min lifetime",
-                match c.min_lifetime_ms {
-                    0 => Cell::none(),
-                    ms => span(ms).into(),
-                },
-            ),
-            (
-                "expires",
-                c.expires_at_ms
-                    .map_or("never".into(), |end| absolute(end).into()),
-            ),
+            ("networks", text_or(&c.networks.join(", "), "all").into()),
+            ("min lifetime", min_lifetime.map(span).into()),
+            ("expires", expires.into()),
             ("created", absolute(c.created_at_ms).into()),
         ]);
         page.fields(&fields);

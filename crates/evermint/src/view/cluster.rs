@@ -7,13 +7,18 @@ use crate::out::Render;
 use crate::page::{Cell, Page, Row, Tone, span};
 
 fn row(status: &v1::GetClusterStatusResponse, r: &v1::Replica) -> Row {
-    let heartbeat = r.last_heard_ms.map(|ms| format!("{} ago", span(ms)).into());
+    let role = match r.voter {
+        _ if status.leader == Some(r.id) => Cell::new("leader", Tone::Good),
+        true => "voter".into(),
+        false => "standby".into(),
+    };
+    let heartbeat = r.last_heard_ms.map(|ms| format!("{} ago", span(ms)));
     vec![
         ("REPLICA", r.id.into()),
-        ("ROLE", role(status, r)),
+        ("ROLE", role),
         ("SHARDS", u64::from(r.shards).into()),
-        ("LAG", r.lag.map_or_else(Cell::none, Cell::from)),
-        ("HEARTBEAT", heartbeat.unwrap_or_else(Cell::none)),
+        ("LAG", r.lag.into()),
+        ("HEARTBEAT", heartbeat.into()),
         ("API", text_cell(&r.api_address)),
         ("PEER", text_cell(&r.peer_address)),
     ]
@@ -21,16 +26,6 @@ fn row(status: &v1::GetClusterStatusResponse, r: &v1::Replica) -> Row {
 
 /// A larger difference between a replica's wall clock and the cluster clock is reported, in milliseconds.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
-
-fn role(status: &v1::GetClusterStatusResponse, replica: &v1::Replica) -> Cell {
-    if status.leader == Some(replica.id) {
-        Cell::new("leader", Tone::Good)
-    } else if replica.voter {
-        "voter".into()
-    } else {
-        "standby".into()
-    }
-}
 
 /// The number of voters that can fail without stopping writes.
 fn tolerance(status: &v1::GetClusterStatusResponse) -> Cell {

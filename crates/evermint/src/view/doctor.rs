@@ -15,9 +15,7 @@ pub struct CheckResults(pub Vec<CheckResult>);
 pub struct CheckResult {
     /// The checked part, such as `disk`.
     pub check: &'static str,
-    /// Its severity.
     pub level: CheckLevel,
-    /// The result.
     pub finding: String,
     /// The hint for the operator; empty if there is nothing to do.
     pub remedy: String,

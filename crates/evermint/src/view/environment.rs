@@ -5,7 +5,7 @@ use evermint_proto::json::Date;
 use evermint_proto::v1;
 use serde::Serialize;
 
-use super::{name, text_cell};
+use super::{name, paragraph, text_cell};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row, Tone};
 
@@ -15,7 +15,7 @@ fn row(v: &VariableView, page: &Page) -> Row {
         ("VARIABLE", v.name.as_str().into()),
         ("PROVIDER", v.provider.as_str().into()),
         ("VALUE", v.value_cell()),
-        ("EXPIRES", expires.unwrap_or_else(Cell::none)),
+        ("EXPIRES", expires.into()),
         ("ENDPOINTS", text_cell(&v.endpoints.join(", "))),
     ]
 }
@@ -32,7 +32,7 @@ pub struct EnvironmentView {
 }
 
 /// One row of the output.
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub struct VariableView {
     pub name: String,
     pub provider: String,
@@ -79,14 +79,9 @@ impl EnvironmentView {
         let plain = bundle.plain.into_iter().map(|plain| VariableView {
             name: plain.key,
             provider: plain.provider,
-            secret: false,
             length: Some(plain.value.len()),
             value: Some(plain.value),
-            expires_at: None,
-            identity: String::new(),
-            handle: String::new(),
-            endpoints: Vec::new(),
-            unavailable: None,
+            ..VariableView::default()
         });
         Self {
             sandbox: bundle.sandbox,
@@ -105,20 +100,11 @@ pub(super) fn endpoint(endpoint: &v1::EndpointBinding) -> String {
 
 /// Adds an empty line and a line for each problem.
 pub(super) fn problems(problems: &[v1::Problem], page: &mut Page) {
-    if !problems.is_empty() {
-        page.line("");
-    }
-    for v1::Problem {
-        provider,
-        key,
-        cause,
-    } in problems
-    {
-        page.line(match key.as_str() {
-            "" => format!("problem: {provider}: {cause}"),
-            key => format!("problem: {provider}/{key}: {cause}"),
-        });
-    }
+    let lines = problems.iter().map(|p| match p.key.as_str() {
+        "" => format!("problem: {}: {}", p.provider, p.cause),
+        key => format!("problem: {}/{key}: {}", p.provider, p.cause),
+    });
+    paragraph(lines, page);
 }
 
 impl VariableView {
@@ -146,15 +132,8 @@ impl Render for EnvironmentView {
         problems(&self.problems, page);
         // Revealed values have separate lines, because tables cut long texts.
         let secret = self.variables.iter().filter(|v| v.secret);
-        let revealed: Vec<_> = secret
-            .filter_map(|v| Some((&v.name, v.value.as_ref()?)))
-            .collect();
-        if !revealed.is_empty() {
-            page.line("");
-        }
-        for (name, value) in revealed {
-            page.line(format!("{name}={value}"));
-        }
+        let revealed = secret.filter_map(|v| Some(format!("{}={}", v.name, v.value.as_ref()?)));
+        paragraph(revealed, page);
     }
 }
 

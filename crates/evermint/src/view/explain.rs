@@ -27,7 +27,6 @@ pub struct Explanation {
     pub waits_for: WaitsFor,
     /// The replica that mints it, with the reason; or the reason why there is none.
     pub owner: String,
-    /// The status.
     pub refresh: v1::RefreshStatus,
     /// The newest mints, oldest first.
     pub mints: Vec<v1::AuditRecord>,

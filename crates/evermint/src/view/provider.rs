@@ -26,14 +26,13 @@ fn credential(c: &v1::Credential, page: &Page) -> Row {
 pub(super) fn row(p: &v1::Provider, page: &Page) -> Row {
     let keys: Vec<&str> = p.credentials.iter().map(|c| c.key.as_str()).collect();
     let first = p.credentials.iter().filter_map(|c| c.expires_at_ms).min();
-    let expires = first.map_or_else(Cell::none, |at| page.end(Some(at)));
     vec![
         ("NAME", p.name.as_str().into()),
         ("WORKSPACE", p.workspace.as_str().into()),
         ("TYPE", p.r#type.as_str().into()),
         ("VERSION", p.version.into()),
         ("CREATED", page.when(p.created_at_ms).into()),
-        ("EXPIRES", expires),
+        ("EXPIRES", first.map(|at| page.end(Some(at))).into()),
         ("CREDENTIALS", text_cell(&keys.join(","))),
     ]
 }

@@ -15,7 +15,7 @@ fn row(r: &v1::RefreshStatus, page: &Page) -> Row {
         ("GEN", r.generation.into()),
         ("EXPIRES", expires(r, page)),
         ("NEXT MINT", next_mint(r, page)),
-        ("OWNER", owner(r)),
+        ("OWNER", r.owner.as_ref().map(|o| o.replica).into()),
     ]
 }
 
@@ -32,11 +32,6 @@ fn expires(refresh: &v1::RefreshStatus, page: &Page) -> Cell {
         (None, None) => Cell::none(),
         (_, end) => page.end(end),
     }
-}
-
-fn owner(refresh: &v1::RefreshStatus) -> Cell {
-    let owner = refresh.owner.as_ref();
-    owner.map_or_else(Cell::none, |o| o.replica.into())
 }
 
 /// Adds the cause or else the end of the login, the lost mint and the remedy, if there are any.
@@ -83,7 +78,7 @@ impl Render for v1::RefreshStatus {
             ("next mint", next_mint(self, page)),
             ("last mint", page.when_any(self.last_mint_at_ms)),
             ("failures", u64::from(self.failures).into()),
-            ("owner", owner(self)),
+            ("owner", self.owner.as_ref().map(|o| o.replica).into()),
         ];
         for (output, key) in &self.outputs {
             fields.push(("output", format!("{output} as {key}").into()));
@@ -136,6 +131,21 @@ pub struct RefreshView {
     pub revocations: Vec<v1::Revocation>,
     pub refresh: v1::RefreshStatus,
     pub position: u64,
+}
+
+impl RefreshView {
+    pub fn new(refresh: Option<v1::RefreshStatus>, position: u64) -> Self {
+        Self {
+            outcome: None,
+            revocations: Vec::new(),
+            refresh: refresh.unwrap_or_default(),
+            position,
+        }
+    }
+
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.refresh.provider, self.refresh.credential_key)
+    }
 }
 
 impl Render for RefreshView {

@@ -2,7 +2,7 @@
 
 use evermint_proto::v1;
 
-use super::text_cell;
+use super::{text_cell, text_or};
 use crate::out::Render;
 use crate::page::{Cell, Page, Row};
 
@@ -18,17 +18,11 @@ pub(super) fn row(r: &v1::Route, _: &Page) -> Row {
 }
 
 fn timeout(secs: u64) -> Cell {
-    match secs {
-        0 => Cell::none(),
-        secs => format!("{secs} s").into(),
-    }
+    (secs > 0).then(|| format!("{secs} s")).into()
 }
 
 fn key(key: &str) -> Cell {
-    match key {
-        "" => "(first)".into(),
-        key => key.into(),
-    }
+    text_or(key, "(first)").into()
 }
 
 impl Render for v1::Route {

@@ -4,7 +4,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::test_step::Outcome;
 use serde::Serialize;
 
-use super::name;
+use super::{name, text_or};
 use crate::out::Render;
 use crate::page::{Cell, Page, Tone, span};
 
@@ -18,7 +18,6 @@ pub struct Trial {
 }
 
 impl Trial {
-    /// True if a step failed.
     pub fn has_failed(&self) -> bool {
         let mut steps = self.answer.steps.iter();
         steps.any(|step| step.outcome() == Outcome::Failed)
@@ -26,10 +25,7 @@ impl Trial {
 
     fn render(&self, page: &mut Page) {
         let answer = &self.answer;
-        let strategy = match answer.strategy.as_str() {
-            "" => "static",
-            strategy => strategy,
-        };
+        let strategy = text_or(&answer.strategy, "static");
         page.line(format!(
             "{}/{} ({strategy}), tried on replica {}",
             self.provider, self.credential_key, answer.replica
@@ -64,7 +60,7 @@ impl Trial {
 }
 
 /// The answer of `provider test`, sorted by key.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub struct Many {
     pub credentials: Vec<Trial>,
 }

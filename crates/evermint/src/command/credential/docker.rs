@@ -1,18 +1,15 @@
 //! `evermint credential docker`: the protocol of `docker-credential-helpers`. Docker reads errors from standard
 //! output and compares some of them with fixed texts.
 
-use std::io::Read;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use serde_json::json;
 
-use super::{CredentialSource, username};
+use super::{CredentialSource, read_request, username};
 use crate::gateways::ClientArgs;
 use crate::{exit, out};
 
-/// Longest request in bytes.
-const REQUEST_MAX: u64 = 64 << 10;
 /// The text by which docker knows that a registry has no credentials here.
 const NOT_FOUND: &str = "credentials not found in native keychain";
 /// The text for a request without a registry.
@@ -73,12 +70,7 @@ impl DockerArgs {
 
 /// The request: the address of a registry, or a JSON object for `store`.
 fn server() -> Result<String> {
-    let mut text = String::new();
-    let mut input = std::io::stdin().lock().take(REQUEST_MAX);
-    input
-        .read_to_string(&mut text)
-        .context("cannot read docker's request from standard input")?;
-    match text.trim() {
+    match read_request("docker")?.trim() {
         "" => Err(anyhow!(NO_SERVER)),
         server => Ok(server.to_owned()),
     }

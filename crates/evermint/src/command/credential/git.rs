@@ -1,17 +1,12 @@
 //! `evermint credential git`: the protocol of git credential helpers, as `git help credential` and
 //! `git help gitcredentials` describe it.
 
-use std::io::Read;
+use anyhow::{Result, bail};
 
-use anyhow::{Context, Result, bail};
-
-use super::{CredentialSource, username};
+use super::{CredentialSource, read_request, username};
 use crate::gateways::{ClientArgs, is_loopback};
 use crate::out;
 use crate::tokens::FetchedToken;
-
-/// Longest request in bytes.
-const REQUEST_MAX: u64 = 64 << 10;
 
 #[derive(clap::Args, Debug)]
 pub struct GitArgs {
@@ -63,12 +58,7 @@ impl GitRequest {
 impl GitArgs {
     /// Answers `get`. `store` and `erase` do nothing, and git expects helpers to ignore other operations.
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
-        let mut text = String::new();
-        let mut input = std::io::stdin().lock().take(REQUEST_MAX);
-        input
-            .read_to_string(&mut text)
-            .context("cannot read git's request from standard input")?;
-        let request = GitRequest::parse(&text);
+        let request = GitRequest::parse(&read_request("git")?);
         if self.operation != "get" || !request.is_for(&self.host) {
             return Ok(());
         }

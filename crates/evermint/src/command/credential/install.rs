@@ -131,7 +131,7 @@ impl InstallCommand {
                 let account = external_account(&command, audience, service_account.as_deref());
                 let file = match file {
                     Some(file) => file.clone(),
-                    None => directory("CLOUDSDK_CONFIG", ".config/gcloud")?
+                    None => configured_path("CLOUDSDK_CONFIG", ".config/gcloud")?
                         .join("application_default_credentials.json"),
                 };
                 installer.gcloud(&file, &account)?;
@@ -266,7 +266,7 @@ impl Installer {
             &script,
             0o755,
         )?;
-        let path = directory("DOCKER_CONFIG", ".docker")?.join("config.json");
+        let path = configured_path("DOCKER_CONFIG", ".docker")?.join("config.json");
         let mut config = match read(&path)? {
             Some(text) => serde_json::from_str::<Map<String, Value>>(&text)
                 .with_context(|| format!("{} is not a JSON object", path.display()))?,
@@ -290,10 +290,7 @@ impl Installer {
     }
 
     fn aws(&self, words: &[String], profile: &str) -> Result<()> {
-        let path = match std::env::var_os("AWS_CONFIG_FILE") {
-            Some(path) => PathBuf::from(path),
-            None => home()?.join(".aws/config"),
-        };
+        let path = configured_path("AWS_CONFIG_FILE", ".aws/config")?;
         let process = command_line(words);
         let present = read(&path)?.unwrap_or_default();
         self.write(&path, &with_profile(&present, profile, &process), 0o600)
@@ -406,8 +403,8 @@ fn home() -> Result<PathBuf> {
     home.context("the home directory is unknown: set HOME")
 }
 
-/// A program's configuration directory: from a variable, or below the home directory.
-fn directory(variable: &str, below_home: &str) -> Result<PathBuf> {
+/// A program's configuration file or directory: from a variable, or below the home directory.
+fn configured_path(variable: &str, below_home: &str) -> Result<PathBuf> {
     match std::env::var_os(variable) {
         Some(path) => Ok(PathBuf::from(path)),
         None => Ok(home()?.join(below_home)),
