@@ -14,20 +14,19 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow};
-use evermint_core::port::StateView as _;
-use tokio::sync::mpsc;
+use evermint_issuer::Running;
+use futures::future::OptionFuture;
 
 use crate::duration::Time;
 use crate::exit::usage;
 use crate::out::{self, note};
-use crate::page::{Page, Style, wall_ms};
+use crate::page::Style;
 use crate::serve::Stop;
 use crate::settings::LOG_FILTER;
 use cluster::DemoCluster;
 use keys::{Keyboard, Press};
 use model_calls::ModelCalls;
 use results::{Generations, Results};
-use setup::Accounts;
 use view::{DemoSnapshot, Events};
 
 /// How often the view is updated.
@@ -117,7 +116,7 @@ pub async fn run(args: DevArgs) -> Result<ExitCode> {
 /// The running demonstration.
 struct Demo {
     cluster: DemoCluster,
-    accounts: Accounts,
+    issuer: Running,
     calls: ModelCalls,
     /// Commands for another terminal.
     commands: String,
@@ -133,12 +132,12 @@ impl Demo {
         let events = Events::new();
         let cluster = DemoCluster::start(home).await?;
         let urls = cluster.urls();
-        let accounts = Accounts::start(&urls).await?;
+        let issuer = setup::start(&urls).await?;
         let calls = ModelCalls::start(&urls, home.join("agent")).await?;
         let console = cluster.members[0].console();
         Ok(Self {
             cluster,
-            accounts,
+            issuer,
             calls,
             commands: setup::commands(home, &urls, &console)?,
             snapshot: DemoSnapshot::default(),
@@ -153,26 +152,23 @@ impl Demo {
         let end = duration.map(|time| begin + time.get());
         let mut kill_at = duration.map(|time| begin + time.get() / 3);
         let is_terminal = Style::of_stdout().width.is_some();
-        let (keyboard, mut pressed) = match is_terminal {
-            true => Keyboard::listen(),
-            false => (None, mpsc::channel(1).1),
-        };
+        let mut keyboard = is_terminal.then(Keyboard::listen).flatten();
         out::write(&match is_terminal {
             true => "\x1b[2J".to_owned(),
             false => format!("{}\n", self.commands),
         })?;
         let mut updates = tokio::time::interval(UPDATE);
         loop {
+            let key = OptionFuture::from(keyboard.as_mut().map(Keyboard::next));
             tokio::select! {
                 _ = updates.tick() => {}
-                press = pressed.recv(), if keyboard.is_some() => match press {
+                Some(press) = key => match press {
                     Some(Press::Kill) => self.kill_leader().await,
                     Some(Press::Quit) | None => break,
                 },
                 _ = stop.wait() => break,
             }
-            if kill_at.is_some_and(|at| at <= Instant::now()) {
-                kill_at = None;
+            if kill_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.kill_leader().await;
             }
             self.cluster.restart_killed(DOWN).await?;
@@ -197,7 +193,7 @@ impl Demo {
     }
 
     async fn kill_leader(&mut self) {
-        let generations = self.generations();
+        let generations = results::generations(self.cluster.state().as_deref());
         if let Some(killed) = self.cluster.kill_leader().await {
             self.kills += 1;
             self.at_kill.get_or_insert(generations);
@@ -216,26 +212,19 @@ impl Demo {
     }
 
     fn draw(&self) -> Result<()> {
-        let mut page = Page::new(Style::of_stdout(), wall_ms());
-        self.snapshot.render(&mut page);
+        let snapshot = out::text(|page| self.snapshot.render(page));
         let size = rustix::termios::tcgetwinsize(std::io::stdout());
         let size = size.map_or((80, 24), |size| (size.ws_col.into(), size.ws_row.into()));
-        let text = view::fit(page.text(), &self.events, &self.commands, size);
+        let text = view::fit(&snapshot, &self.events, &self.commands, size);
         // Lines are overwritten in place, so that the screen does not flicker.
         let text = text.replace('\n', "\x1b[K\n");
         out::write(&format!("\x1b[H{text}\x1b[K\x1b[J"))
     }
 
-    fn generations(&self) -> Generations {
-        let state = self.cluster.newest().map(|replica| replica.node.state());
-        Generations::of(state.as_deref())
-    }
-
     fn results(&self) -> Results {
-        let state = self.cluster.newest().map(|replica| replica.node.state());
         Results::new(
-            state.as_deref(),
-            &self.accounts.history(),
+            self.cluster.state().as_deref(),
+            &self.issuer.handle().history(),
             self.calls.counts(),
             self.at_kill.as_ref(),
             self.kills,
@@ -251,9 +240,7 @@ impl Demo {
             tokio::time::sleep(UPDATE).await;
             results = self.results();
         }
-        let mut page = Page::new(Style::of_stdout(), wall_ms());
-        results.render(&mut page);
-        out::write(&format!("\n{}", page.text()))?;
+        out::write(&format!("\n{}", out::text(|page| results.render(page))))?;
         Ok(match results.problems().is_empty() {
             true => DemoOutcome::Passed,
             false => DemoOutcome::Failed,
@@ -263,7 +250,7 @@ impl Demo {
     async fn shutdown(self) {
         self.calls.shutdown().await;
         self.cluster.shutdown().await;
-        self.accounts.shutdown().await;
+        self.issuer.shutdown().await;
     }
 }
 

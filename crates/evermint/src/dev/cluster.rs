@@ -2,12 +2,14 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView as _;
 use evermint_core::settings::Settings as ClusterSettings;
+use evermint_core::state::State;
 
 use crate::command::keygen;
 use crate::duration::Time;
@@ -43,7 +45,6 @@ impl DemoReplica {
     }
 }
 
-/// The replicas.
 pub(super) struct DemoCluster {
     /// In the order of their ids.
     pub(super) members: Vec<DemoReplica>,
@@ -89,21 +90,18 @@ impl DemoCluster {
     /// Waits until all replicas vote and every shard has an owner.
     async fn wait_until_formed(&self) -> Result<()> {
         let deadline = Instant::now() + FORM;
-        loop {
-            let formed = self.newest().is_some_and(|replica| {
-                let status = replica.raft();
-                let state = replica.node.state();
-                let owned = state.shards.len() == usize::from(state.settings().shards);
-                status.voters.len() == REPLICAS && status.leader.is_some() && owned
-            });
-            if formed {
-                return Ok(());
-            }
+        let is_formed = |replica: &RunningReplica| {
+            let (status, state) = (replica.raft(), replica.node.state());
+            let owned = state.shards.len() == usize::from(state.settings().shards);
+            status.voters.len() == REPLICAS && status.leader.is_some() && owned
+        };
+        while !self.newest().is_some_and(is_formed) {
             if Instant::now() > deadline {
                 bail!("the replicas did not form a cluster within {FORM:?}");
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
+        Ok(())
     }
 
     /// The URLs of all APIs.
@@ -119,6 +117,10 @@ impl DemoCluster {
     pub(super) fn newest(&self) -> Option<&RunningReplica> {
         self.running()
             .max_by_key(|r| (r.node.state().meta.position, r.raft().leader.is_some()))
+    }
+
+    pub(super) fn state(&self) -> Option<Arc<State>> {
+        self.newest().map(|replica| replica.node.state())
     }
 
     /// Kills the leader and returns its id. Does nothing while another replica is down: the rest

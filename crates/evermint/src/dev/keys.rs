@@ -1,6 +1,6 @@
 //! Single key presses on a terminal.
 
-use std::io::{IsTerminal, Read};
+use std::io::Read;
 
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 use tokio::sync::mpsc;
@@ -17,24 +17,18 @@ pub(super) enum Press {
 /// A terminal that delivers each key at once. Dropping this restores the terminal's settings.
 pub(super) struct Keyboard {
     before: Termios,
+    pressed: mpsc::Receiver<Press>,
 }
 
 impl Keyboard {
     /// Reads keys from standard input; returns no keyboard if that is not a terminal.
-    pub(super) fn listen() -> (Option<Self>, mpsc::Receiver<Press>) {
+    pub(super) fn listen() -> Option<Self> {
         let (send, pressed) = mpsc::channel(4);
         let stdin = std::io::stdin();
-        if !stdin.is_terminal() {
-            return (None, pressed);
-        }
-        let Ok(before) = tcgetattr(&stdin) else {
-            return (None, pressed);
-        };
+        let before = tcgetattr(&stdin).ok()?;
         let mut single = before.clone();
         single.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
-        if tcsetattr(&stdin, OptionalActions::Now, &single).is_err() {
-            return (None, pressed);
-        }
+        tcsetattr(&stdin, OptionalActions::Now, &single).ok()?;
         // A read of standard input cannot be cancelled: the thread ends with the process.
         std::thread::spawn(move || {
             for byte in std::io::stdin().lock().bytes() {
@@ -49,7 +43,12 @@ impl Keyboard {
                 }
             }
         });
-        (Some(Self { before }), pressed)
+        Some(Self { before, pressed })
+    }
+
+    /// Returns `None` at the end of the input.
+    pub(super) async fn next(&mut self) -> Option<Press> {
+        self.pressed.recv().await
     }
 }
 

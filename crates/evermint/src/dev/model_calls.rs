@@ -95,10 +95,8 @@ async fn call_repeatedly(agent: SocketAddr, counts: watch::Sender<Counts>) {
     calls.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         calls.tick().await;
-        let ended = match timeout(CALL_MAX, call(agent)).await {
-            Ok(ended) => ended,
-            Err(_) => Err(anyhow!("no answer within {CALL_MAX:?}")),
-        };
+        let ended = timeout(CALL_MAX, call(agent)).await;
+        let ended = ended.unwrap_or_else(|_| Err(anyhow!("no answer within {CALL_MAX:?}")));
         counts.send_modify(|counts| match ended {
             Ok(()) => counts.succeeded += 1,
             Err(error) => {

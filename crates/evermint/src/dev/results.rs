@@ -14,16 +14,10 @@ use crate::page::{Cell, Page, Tone};
 const REFRESHES: u64 = 2;
 
 /// The generation of each account's credential at one moment.
-#[derive(Clone, Debug)]
-pub(super) struct Generations([u64; ACCOUNTS.len()]);
+pub(super) type Generations = [u64; ACCOUNTS.len()];
 
-impl Generations {
-    pub(super) fn of(state: Option<&State>) -> Self {
-        Self(ACCOUNTS.each_ref().map(|account| {
-            let credential = state.and_then(|state| find(state, account));
-            credential.map_or(0, |c| c.generation.0)
-        }))
-    }
+pub(super) fn generations(state: Option<&State>) -> Generations {
+    ACCOUNTS.map(|account| find(state, &account).map_or(0, |c| c.generation.0))
 }
 
 /// The results that are checked at the end.
@@ -60,15 +54,24 @@ impl Results {
         at_kill: Option<&Generations>,
         kills: u64,
     ) -> Self {
+        let overlaps = history.overlaps();
         let rows = ACCOUNTS.iter().enumerate().map(|(i, account)| {
-            let credential = state.and_then(|state| find(state, account));
-            row(history, account, credential, at_kill.map(|at| at.0[i]))
+            let (client, credential) = (account.provider, find(state, account));
+            let generations = credential.map_or(0, |c| c.generation.0);
+            let refresh = credential.and_then(|c| c.refresh.as_ref());
+            CredentialResult {
+                name: format!("{client}/{}", account.key),
+                generations,
+                after_kill: at_kill.map_or(0, |at| generations.saturating_sub(at[i])),
+                issued: history.of(client).filter(|r| r.status == Some(200)).count() as u64,
+                overlaps: overlaps.iter().filter(|o| o.of == client).count(),
+                reused: history.of(client).filter(|r| r.reuse).count(),
+                idle: credential.is_some_and(|c| c.phase == Phase::Idle),
+                status: refresh.map_or("missing", |r| r.health.verdict.as_str()),
+            }
         });
-        Self {
-            rows: rows.collect(),
-            calls,
-            kills,
-        }
+        let rows = rows.collect();
+        Self { rows, calls, kills }
     }
 
     /// Whether no mint is running or in doubt, so that cluster and issuer can be compared.
@@ -142,38 +145,14 @@ impl Results {
     }
 }
 
-fn find<'a>(state: &'a State, account: &DemoAccount) -> Option<&'a Credential> {
-    let name = Name::new(account.provider).ok()?;
+fn find<'a>(state: Option<&'a State>, account: &DemoAccount) -> Option<&'a Credential> {
+    let (state, name) = (state?, Name::new(account.provider).ok()?);
     let provider = state.provider_named(&Workspace::default_workspace(), &name)?;
     let id = CredentialId {
         provider: provider.id,
         key: CredentialKey::new(account.key).ok()?,
     };
     state.credentials.get(&id).map(AsRef::as_ref)
-}
-
-fn row(
-    history: &History,
-    account: &DemoAccount,
-    credential: Option<&Credential>,
-    at_kill: Option<u64>,
-) -> CredentialResult {
-    let client = account.provider;
-    let generations = credential.map_or(0, |c| c.generation.0);
-    let overlaps = history.overlaps();
-    let issued = history.of(client).filter(|r| r.status == Some(200));
-    CredentialResult {
-        name: format!("{client}/{}", account.key),
-        generations,
-        after_kill: at_kill.map_or(0, |at| generations.saturating_sub(at)),
-        issued: issued.count() as u64,
-        overlaps: overlaps.iter().filter(|o| o.of == client).count(),
-        reused: history.of(client).filter(|r| r.reuse).count(),
-        idle: credential.is_some_and(|c| c.phase == Phase::Idle),
-        status: credential
-            .and_then(|c| c.refresh.as_ref())
-            .map_or("missing", |r| r.health.verdict.as_str()),
-    }
 }
 
 #[cfg(test)]

@@ -75,91 +75,72 @@ pub(super) fn commands(home: &Path, urls: &[String], console: &str) -> Result<St
     ))
 }
 
-/// The test issuer with the accounts.
-pub(super) struct Accounts {
-    issuer: Running,
+/// Starts the issuer, and registers everything through the cluster's API as an operator would.
+pub(super) async fn start(urls: &[String]) -> Result<Running> {
+    let issuer = Issuer::start(Config {
+        policy: Policy {
+            access_ttl: TOKEN_LIFETIME,
+            grace: GRACE,
+            ..Policy::default()
+        },
+        latency: Duration::from_millis(50),
+        ..Config::default()
+    })
+    .await?;
+    let gateways = Gateways::new(&ClientArgs {
+        gateway: urls.to_vec(),
+        deadline: Time::secs(30),
+        ..ClientArgs::default()
+    })?;
+    for account in &ACCOUNTS {
+        register(&issuer, &gateways, account)
+            .await
+            .with_context(|| format!("cannot register {}", account.provider))?;
+    }
+    create_sandbox(&gateways)
+        .await
+        .context("cannot create the sandbox")?;
+    Ok(issuer)
 }
 
-impl Accounts {
-    /// Starts the issuer, and registers everything through the cluster's API as an operator would.
-    pub(super) async fn start(urls: &[String]) -> Result<Self> {
-        let issuer = Issuer::start(Config {
-            policy: Policy {
-                access_ttl: TOKEN_LIFETIME,
-                grace: GRACE,
-                ..Policy::default()
-            },
-            latency: Duration::from_millis(50),
-            ..Config::default()
-        })
-        .await?;
-        let accounts = Self { issuer };
-        let gateways = Gateways::new(&ClientArgs {
-            gateway: urls.to_vec(),
-            deadline: Time::secs(30),
-            ..ClientArgs::default()
-        })?;
-        for account in &ACCOUNTS {
-            accounts
-                .register(&gateways, account)
-                .await
-                .with_context(|| format!("cannot register {}", account.provider))?;
-        }
-        create_sandbox(&gateways)
-            .await
-            .context("cannot create the sandbox")?;
-        Ok(accounts)
+async fn register(issuer: &Running, gateways: &Gateways, account: &DemoAccount) -> Result<()> {
+    let client = Client::new(account.provider).secret(CLIENT_SECRET);
+    let mut secret_material =
+        BTreeMap::from([("client_secret".to_owned(), CLIENT_SECRET.to_owned())]);
+    if account.strategy == Strategy::OAuth2RefreshToken {
+        let grant = issuer.handle().seed(client);
+        let token = grant.refresh_token.expose().to_owned();
+        secret_material.insert("refresh_token".to_owned(), token);
+    } else {
+        issuer.handle().register(client);
     }
-
-    /// The issuer's requests and answers.
-    pub(super) fn history(&self) -> evermint_issuer::History {
-        self.issuer.handle().history()
-    }
-
-    /// Stops the issuer.
-    pub(super) async fn shutdown(self) {
-        self.issuer.shutdown().await;
-    }
-
-    async fn register(&self, gateways: &Gateways, account: &DemoAccount) -> Result<()> {
-        let client = Client::new(account.provider).secret(CLIENT_SECRET);
-        let mut secret_material =
-            BTreeMap::from([("client_secret".to_owned(), CLIENT_SECRET.to_owned())]);
-        if account.strategy == Strategy::OAuth2RefreshToken {
-            let grant = self.issuer.handle().seed(client);
-            let token = grant.refresh_token.expose().to_owned();
-            secret_material.insert("refresh_token".to_owned(), token);
-        } else {
-            self.issuer.handle().register(client);
-        }
-        let create = v1::CreateProviderRequest {
-            name: account.provider.to_owned(),
-            r#type: "generic-oauth2".to_owned(),
-            config: [
-                ("BASE_URL".to_owned(), self.issuer.model_url()),
-                ("API_HOST".to_owned(), Ipv4Addr::LOCALHOST.to_string()),
-            ]
-            .into(),
-            ..Default::default()
-        };
-        gateways.write(create).await?;
-        let configure = v1::ConfigureRefreshRequest {
-            provider: account.provider.to_owned(),
-            credential_key: account.key.to_owned(),
-            strategy: account.strategy.as_str().to_owned(),
-            token_url: self.issuer.token_url(),
-            material: [("client_id".to_owned(), account.provider.to_owned())].into(),
-            secret_material,
-            replay: Some(v1::ReplayPolicy {
-                kind: v1::replay_policy::Kind::Grace.into(),
-                grace_ms: millis(GRACE),
-            }),
-            refresh_before_ms: Some(millis(TOKEN_LIFETIME / 2)),
-            ..Default::default()
-        };
-        gateways.write(configure).await?;
-        Ok(())
-    }
+    let create = v1::CreateProviderRequest {
+        name: account.provider.to_owned(),
+        r#type: "generic-oauth2".to_owned(),
+        config: [
+            ("BASE_URL".to_owned(), issuer.model_url()),
+            ("API_HOST".to_owned(), Ipv4Addr::LOCALHOST.to_string()),
+        ]
+        .into(),
+        ..Default::default()
+    };
+    gateways.write(create).await?;
+    let configure = v1::ConfigureRefreshRequest {
+        provider: account.provider.to_owned(),
+        credential_key: account.key.to_owned(),
+        strategy: account.strategy.as_str().to_owned(),
+        token_url: issuer.token_url(),
+        material: [("client_id".to_owned(), account.provider.to_owned())].into(),
+        secret_material,
+        replay: Some(v1::ReplayPolicy {
+            kind: v1::replay_policy::Kind::Grace.into(),
+            grace_ms: millis(GRACE),
+        }),
+        refresh_before_ms: Some(millis(TOKEN_LIFETIME / 2)),
+        ..Default::default()
+    };
+    gateways.write(configure).await?;
+    Ok(())
 }
 
 /// Creates the sandbox, and the route on which its model calls go.

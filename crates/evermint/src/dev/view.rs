@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
 use evermint_core::audit::{AuditEvent, MintEnd};
-use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, ReplicaId};
 use evermint_core::port::StateView as _;
 use evermint_core::state::State;
 
-use super::cluster::DemoCluster;
+use super::cluster::{DemoCluster, DemoReplica};
 use super::model_calls::Counts;
 use crate::page::{self, Cell, Page, Tone};
 use crate::view::verdict_cell;
@@ -105,15 +104,12 @@ impl DemoSnapshot {
             return Self::default();
         };
         let (status, state) = (replica.raft(), replica.node.state());
-        let replicas: Vec<ReplicaLine> = cluster
-            .members
-            .iter()
-            .map(|member| ReplicaLine {
-                id: member.id,
-                url: member.url(),
-                is_running: member.is_running(),
-            })
-            .collect();
+        let line = |member: &DemoReplica| ReplicaLine {
+            id: member.id,
+            url: member.url(),
+            is_running: member.is_running(),
+        };
+        let replicas: Vec<_> = cluster.members.iter().map(line).collect();
         let is_running = |id: &ReplicaId| replicas.iter().any(|r| r.id == *id && r.is_running);
         let now_ms = replica.node.now().0;
         Self {
@@ -207,66 +203,53 @@ impl CredentialLine {
 
     fn cells(&self, name: &str, page: &Page) -> page::Row {
         let expires = self.expires_at_ms.map(|at| page.end(Some(at)));
+        let minted_by = self.minted_by.map(|id| format!("replica {id}"));
         let next_mint = match self.is_minting {
             true => Cell::new("minting", Tone::Warn),
             false => page.when_any(self.due_at_ms),
         };
-        let minted_by = self.minted_by.map(|id| format!("replica {id}").into());
         vec![
             ("CREDENTIAL", name.into()),
             ("STATUS", verdict_cell(self.status)),
             ("GENERATION", self.generation.into()),
-            ("EXPIRES", expires.unwrap_or_else(Cell::none)),
+            ("EXPIRES", expires.into()),
             ("NEXT MINT", next_mint),
-            ("MINTED BY", minted_by.unwrap_or_else(Cell::none)),
+            ("MINTED BY", minted_by.into()),
         ]
     }
 }
 
 fn credentials(state: &State, now_ms: u64) -> BTreeMap<String, CredentialLine> {
     let now = evermint_core::time::UnixMs(now_ms);
-    let row = |credential: &Credential| CredentialLine {
-        status: credential.verdict(now).as_str(),
-        cause: credential
-            .refresh
-            .as_ref()
-            .map_or_else(String::new, |r| r.health.cause.clone()),
-        generation: credential.generation.0,
-        minted_by: minted_by(state, &credential.id),
-        expires_at_ms: credential
-            .value
-            .as_ref()
-            .and_then(|v| v.expires_at)
-            .map(|at| at.0),
-        due_at_ms: credential.due().map(|(at, _)| at.0),
-        is_minting: credential.ticket().is_some(),
-    };
     let named = state.credentials.values().filter_map(|credential| {
         let provider = state.providers.get(&credential.id.provider)?;
-        let name = format!("{}/{}", provider.name, credential.id.key);
-        Some((name, row(credential)))
+        let (refresh, value) = (credential.refresh.as_ref(), credential.value.as_ref());
+        let line = CredentialLine {
+            status: credential.verdict(now).as_str(),
+            cause: refresh.map_or_else(String::new, |r| r.health.cause.clone()),
+            generation: credential.generation.0,
+            minted_by: minted_by(state, &credential.id),
+            expires_at_ms: value.and_then(|v| v.expires_at).map(|at| at.0),
+            due_at_ms: credential.due().map(|(at, _)| at.0),
+            is_minting: credential.ticket().is_some(),
+        };
+        Some((format!("{}/{}", provider.name, credential.id.key), line))
     });
     named.collect()
 }
 
 /// The replica that minted the current value.
 fn minted_by(state: &State, id: &CredentialId) -> Option<ReplicaId> {
-    state
-        .audit
-        .values()
-        .rev()
-        .find_map(|record| match &record.event {
-            AuditEvent::Mint {
-                credential,
-                replica,
-                end: MintEnd::Committed(_),
-                ..
-            } if credential == id => Some(*replica),
-            AuditEvent::Mint { .. }
-            | AuditEvent::Change { .. }
-            | AuditEvent::Revocation { .. }
-            | AuditEvent::Refused(_) => None,
-        })
+    let mut newest_first = state.audit.values().rev();
+    newest_first.find_map(|record| match &record.event {
+        AuditEvent::Mint {
+            credential,
+            replica,
+            end: MintEnd::Committed(_),
+            ..
+        } if credential == id => Some(*replica),
+        _ => None,
+    })
 }
 
 #[cfg(test)]
