@@ -147,10 +147,8 @@ pub struct NoJoinTicket;
 impl JoinTicket {
     /// The secret text of the token.
     pub fn expose(&self) -> String {
-        let (authority, token) = (
-            hex::encode(self.authority),
-            hex::encode(self.token.expose()),
-        );
+        let authority = hex::encode(self.authority);
+        let token = hex::encode(self.token.expose());
         format!("{PREFIX}.{authority}.{token}")
     }
 

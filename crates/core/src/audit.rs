@@ -8,9 +8,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use aws_lc_rs::digest::SHA256;
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use crate::admission::sha256;
 use crate::credential::Reason;
 use crate::encoding;
 use crate::id::{CredentialId, Generation, Position, ReplicaId, TicketId};
@@ -38,14 +39,9 @@ pub struct Origin {
 }
 
 /// A SHA-256 digest.
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{}", hex::encode(_0))]
 pub struct AuditDigest(pub [u8; 32]);
-
-impl fmt::Display for AuditDigest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
-    }
-}
 
 impl fmt::Debug for AuditDigest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -93,8 +89,11 @@ pub struct AuditRecord {
     pub trail: Trail,
 }
 
-/// Recorded events. The order is part of the stored format; add new variants at the end.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Recorded events. The order is part of the stored format; add new variants at the end. The digest covers the
+/// names of the variants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
+#[strum_discriminants(name(EventKind), derive(strum::EnumString, strum::Display))]
+#[strum_discriminants(strum(serialize_all = "lowercase"))]
 pub enum AuditEvent {
     /// A mint has ended.
     Mint {
@@ -151,8 +150,9 @@ pub struct RefusedCalls {
     pub since: UnixMs,
 }
 
-/// The outcome of a mint.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The outcome of a mint. The digest covers the names of the variants.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum MintEnd {
     /// A value was committed.
     Committed(Generation),
@@ -173,6 +173,7 @@ impl AuditRecord {
             ("number", self.number.to_string()),
             ("position", self.position.to_string()),
             ("at_ms", self.at.0.to_string()),
+            ("event", EventKind::from(&self.event).to_string()),
         ]);
         if self.trail == Trail::Routine {
             fields.insert("trail", "routine".to_owned());
@@ -192,7 +193,6 @@ impl AuditRecord {
                 end,
                 unrecorded,
             } => {
-                fields.insert("event", "mint".to_owned());
                 if *unrecorded > 0 {
                     fields.insert("unrecorded", unrecorded.to_string());
                 }
@@ -202,23 +202,15 @@ impl AuditRecord {
                 fields.insert("replica", replica.to_string());
                 fields.insert("reason", reason.as_str().to_owned());
                 fields.insert("granted_at_ms", granted_at.0.to_string());
-                let end = match end {
-                    MintEnd::Committed(generation) => {
-                        fields.insert("generation", generation.to_string());
-                        "committed"
-                    }
-                    MintEnd::Failed(cause) => {
-                        fields.insert("cause", cause.clone());
-                        "failed"
-                    }
-                    MintEnd::InDoubt => "in-doubt",
-                    MintEnd::Abandoned => "abandoned",
-                    MintEnd::Voided => "voided",
-                };
-                fields.insert("end", end.to_owned());
+                fields.insert("end", <&str>::from(end).to_owned());
+                if let MintEnd::Committed(generation) = end {
+                    fields.insert("generation", generation.to_string());
+                }
+                if let MintEnd::Failed(cause) = end {
+                    fields.insert("cause", cause.clone());
+                }
             }
             AuditEvent::Change { command, object } => {
-                fields.insert("event", "change".to_owned());
                 fields.insert("command", command.clone());
                 fields.insert("object", object.clone());
             }
@@ -229,7 +221,6 @@ impl AuditRecord {
                 tries,
                 end,
             } => {
-                fields.insert("event", "revocation".to_owned());
                 fields.insert("provider_id", credential.provider.to_string());
                 fields.insert("credential_key", credential.key.to_string());
                 let target = match target {
@@ -250,7 +241,6 @@ impl AuditRecord {
                 }
             }
             AuditEvent::Refused(refused) => {
-                fields.insert("event", "refused".to_owned());
                 fields.insert("method", refused.method.clone());
                 fields.insert("reason", refused.reason.clone());
                 fields.insert("count", refused.count.to_string());
@@ -285,13 +275,13 @@ pub fn digest<N: AsRef<str>, V: AsRef<str>>(
             bytes.extend_from_slice(text.as_bytes());
         }
     }
-    let mut out = [0; 32];
-    out.copy_from_slice(aws_lc_rs::digest::digest(&SHA256, &bytes).as_ref());
-    AuditDigest(out)
+    AuditDigest(sha256(&bytes))
 }
 
 #[cfg(test)]
 mod tests {
+    use aws_lc_rs::digest::SHA256;
+
     use super::*;
 
     fn record() -> AuditRecord {

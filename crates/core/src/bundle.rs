@@ -155,21 +155,13 @@ impl Affected {
         let mut affected = Self::default();
         for key in touched {
             match key {
-                Key::Provider(id) => {
-                    affected.providers.insert(*id);
+                Key::Provider(id) => affected.providers.insert(*id),
+                Key::Credential(id) => affected.providers.insert(id.provider),
+                Key::Route(name, _) | Key::Workspace(name) => {
+                    affected.workspaces.insert(name.clone())
                 }
-                Key::Credential(id) => {
-                    affected.providers.insert(id.provider);
-                }
-                Key::Route(workspace, _) | Key::Workspace(workspace) => {
-                    affected.workspaces.insert(workspace.clone());
-                }
-                Key::Sandbox(id) => {
-                    affected.sandboxes.insert(*id);
-                }
-                Key::Profile(_, id) => {
-                    affected.profiles.insert(id.clone());
-                }
+                Key::Sandbox(id) => affected.sandboxes.insert(*id),
+                Key::Profile(_, id) => affected.profiles.insert(id.clone()),
                 Key::Meta
                 | Key::DataKey(_)
                 | Key::Replica(_)
@@ -180,18 +172,15 @@ impl Affected {
                 | Key::ClusterCa
                 | Key::JoinToken(_)
                 | Key::Revocation(_)
-                | Key::Client(_) => {}
-            }
+                | Key::Client(_) => continue,
+            };
         }
         affected
     }
 
     /// Whether no bundle can be affected.
     pub fn is_empty(&self) -> bool {
-        self.providers.is_empty()
-            && self.workspaces.is_empty()
-            && self.sandboxes.is_empty()
-            && self.profiles.is_empty()
+        *self == Self::default()
     }
 
     /// The changed providers and sandboxes. `None` if the changes can affect bundles with other ones, so all bundles have
@@ -212,11 +201,7 @@ impl Affected {
     pub fn concerns(&self, inputs: &Inputs) -> bool {
         self.sandboxes.contains(&inputs.sandbox.id)
             || self.workspaces.contains(&inputs.sandbox.workspace)
-            || inputs
-                .sandbox
-                .providers
-                .iter()
-                .any(|id| self.providers.contains(id))
+            || inputs.providers().any(|p| self.providers.contains(&p.id))
             || inputs.providers().any(|p| self.is_profile_of(p))
     }
 }

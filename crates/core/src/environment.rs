@@ -77,13 +77,9 @@ pub struct Problem {
 
 /// Calculates the environment of the sandbox with these `inputs`.
 pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
-    let mut gathering = Gathering {
-        sandbox: inputs.sandbox.id,
-        environment: Environment::default(),
-        taken: BTreeMap::new(),
-    };
+    let mut gathering = Gathering::default();
     for attached in &inputs.attached {
-        gathering.provider(attached, catalog);
+        gathering.provider(inputs.sandbox.id, attached, catalog);
     }
     gathering.environment
 }
@@ -101,23 +97,20 @@ pub fn is_reserved(key: &str) -> bool {
             .is_some_and(|handle| handle.len() == 64 && is_hex(handle))
 }
 
+#[derive(Default)]
 struct Gathering<'a> {
-    sandbox: SandboxId,
     environment: Environment,
     /// Used names, with the provider that was attached first.
     taken: BTreeMap<CredentialKey, &'a Provider>,
 }
 
 impl<'a> Gathering<'a> {
-    fn provider(&mut self, attached: &'a AttachedInput, catalog: &Catalog) {
+    fn provider(&mut self, sandbox: SandboxId, attached: &'a AttachedInput, catalog: &Catalog) {
         let provider = &attached.provider;
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
         let bindings: Arc<[Binding]> = match profile {
             Some(profile) => profile.bindings(&provider.config).into(),
-            None => base_url(provider)
-                .and_then(Binding::of_url)
-                .into_iter()
-                .collect(),
+            None => Arc::from_iter(base_url(provider).and_then(Binding::of_url)),
         };
         if bindings.is_empty() && !attached.credentials.is_empty() {
             let cause = match profile {
@@ -130,7 +123,6 @@ impl<'a> Gathering<'a> {
                 format!("{cause}; placeholders are not replaced"),
             );
         }
-        let sandbox = self.sandbox;
         for credential in &attached.credentials {
             let variables: Vec<Variable> = credential
                 .names()
@@ -162,21 +154,16 @@ impl<'a> Gathering<'a> {
 
     /// Reserves a variable name for `provider`. Returns whether it was free.
     fn take(&mut self, provider: &'a Provider, key: &CredentialKey) -> bool {
-        if is_reserved(key.as_str()) {
-            self.problem(
-                provider,
-                key.as_str(),
-                "the name is reserved for placeholders",
-            );
-            return false;
-        }
-        if let Some(other) = self.taken.get(key) {
-            let cause = format!("provider {} already contains it", other.name);
-            self.problem(provider, key.as_str(), cause);
-            return false;
-        }
-        self.taken.insert(key.clone(), provider);
-        true
+        let cause = if is_reserved(key.as_str()) {
+            "the name is reserved for placeholders".to_owned()
+        } else if let Some(other) = self.taken.get(key) {
+            format!("provider {} already contains it", other.name)
+        } else {
+            self.taken.insert(key.clone(), provider);
+            return true;
+        };
+        self.problem(provider, key.as_str(), cause);
+        false
     }
 
     fn problem(&mut self, provider: &Provider, key: &str, cause: impl Into<String>) {

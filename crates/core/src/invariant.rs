@@ -335,32 +335,21 @@ fn g6_bundles_never_grow_older(before: &State, after: &State) -> Result<(), Viol
             return violated("G6 no time travel", format!("sandbox {id}"));
         }
         let seen = |inputs: &bundle::Inputs| {
-            let attached: Vec<_> = inputs
-                .attached
-                .iter()
-                .map(|a| {
-                    let credentials: Vec<_> = a
-                        .credentials
-                        .iter()
-                        .map(|c| {
-                            let epoch = c.refresh.as_ref().map(|r| r.epoch);
-                            (c.id.clone(), c.value.as_ref().map(described), epoch)
-                        })
-                        .collect();
-                    (a.provider.config.clone(), a.profile.clone(), credentials)
-                })
-                .collect();
-            let routes: Vec<_> = inputs
-                .routes
-                .iter()
-                .map(|r| {
-                    let value = r.credential.as_ref().and_then(|c| c.value.as_ref());
-                    let value = value.map(described);
-                    let config = r.provider.config.clone();
-                    (r.route.clone(), config, r.profile.clone(), value)
-                })
-                .collect();
-            (attached, routes)
+            let attached = inputs.attached.iter().map(|a| {
+                let credentials = a.credentials.iter().map(|c| {
+                    let epoch = c.refresh.as_ref().map(|r| r.epoch);
+                    (c.id.clone(), c.value.as_ref().map(described), epoch)
+                });
+                let credentials: Vec<_> = credentials.collect();
+                (a.provider.config.clone(), a.profile.clone(), credentials)
+            });
+            let routes = inputs.routes.iter().map(|r| {
+                let value = r.credential.as_ref().and_then(|c| c.value.as_ref());
+                let value = value.map(described);
+                let config = r.provider.config.clone();
+                (r.route.clone(), config, r.profile.clone(), value)
+            });
+            (attached.collect::<Vec<_>>(), routes.collect::<Vec<_>>())
         };
         if is.generation == was.generation && seen(&was) != seen(&is) {
             return violated(

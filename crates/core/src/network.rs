@@ -25,12 +25,7 @@ pub struct NotANetwork(String);
 impl IpNetwork {
     /// Whether `ip` is in it.
     pub fn contains(&self, ip: IpAddr) -> bool {
-        match (self.base, ip) {
-            (IpAddr::V4(_), IpAddr::V4(_)) | (IpAddr::V6(_), IpAddr::V6(_)) => {
-                masked(ip, self.prefix) == self.base
-            }
-            (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => false,
-        }
+        self.base.is_ipv4() == ip.is_ipv4() && masked(ip, self.prefix) == self.base
     }
 }
 

@@ -13,8 +13,8 @@ pub mod route;
 pub mod template;
 
 use std::collections::BTreeMap;
-use std::fmt;
 
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{CredentialKey, Position, ProfileId, Workspace};
@@ -129,10 +129,12 @@ pub struct ProfileCredential {
 }
 
 /// The place of a credential in a request.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum Auth {
     /// Not specified; the caller has to know it.
     #[default]
+    #[strum(serialize = "")]
     Unspecified,
     /// `Authorization: Bearer VALUE`, [RFC 6750 §2.1](https://www.rfc-editor.org/rfc/rfc6750#section-2.1).
     Bearer {
@@ -166,14 +168,7 @@ pub enum Auth {
 impl Auth {
     /// The name in profiles; empty if not specified.
     pub fn style(&self) -> &'static str {
-        match self {
-            Self::Unspecified => "",
-            Self::Bearer { .. } => "bearer",
-            Self::Header { .. } => "header",
-            Self::Basic { .. } => "basic",
-            Self::Query { .. } => "query",
-            Self::Path { .. } => "path",
-        }
+        self.into()
     }
 }
 
@@ -401,21 +396,14 @@ pub struct AudienceOverride {
 }
 
 /// The workspaces that can use an imported profile.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display)]
 pub enum Scope {
     /// All workspaces.
+    #[display("platform")]
     Platform,
     /// One workspace. Its profile has priority over one of the platform with the same id.
+    #[display("workspace {_0}")]
     Workspace(Workspace),
-}
-
-impl fmt::Display for Scope {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Platform => f.write_str("platform"),
-            Self::Workspace(workspace) => write!(f, "workspace {workspace}"),
-        }
-    }
 }
 
 /// An imported profile in the replicated state.

@@ -100,16 +100,14 @@ impl Proxies {
     ) -> Result<Self, ProxyError> {
         let mut routes = Vec::new();
         for rule in rules {
-            match &rule.route {
-                Some(route) => {
-                    let mut route = route.clone();
-                    if let Some(proxy) = &mut route.proxy {
-                        proxy.credentials = credentials.cloned();
-                    }
-                    routes.push(route);
-                }
-                None => routes.extend(environment(&variable)?),
+            let Some(mut route) = rule.route.clone() else {
+                routes.extend(environment(&variable)?);
+                continue;
+            };
+            if let Some(proxy) = &mut route.proxy {
+                proxy.credentials = credentials.cloned();
             }
+            routes.push(route);
         }
         Ok(Self(routes))
     }
@@ -156,16 +154,8 @@ fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRo
         .and_then(proxy)
         .ok_or(ProxyError::NoVariable)?;
     let exceptions = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
-    let exceptions = exceptions
-        .split(',')
-        .map(str::trim)
-        .filter(|e| !e.is_empty());
-    let direct = exceptions.filter_map(|text| {
-        Some(ProxyRoute {
-            hosts: hosts(text)?,
-            proxy: None,
-        })
-    });
+    let exceptions = exceptions.split(',').map(str::trim).filter_map(hosts);
+    let direct = exceptions.map(|hosts| ProxyRoute { hosts, proxy: None });
     let mut routes: Vec<ProxyRoute> = direct.collect();
     routes.push(ProxyRoute {
         hosts: Hosts::All,

@@ -82,6 +82,7 @@ impl Settings {
     pub fn changed(&self, changes: &BTreeMap<String, u64>) -> Result<Self, SettingsError> {
         let mut new = self.clone();
         for (name, &value) in changes {
+            let count = u32::try_from(value).unwrap_or(u32::MAX);
             match name.as_str() {
                 "ticket_ttl_ms" => new.ticket_ttl_ms = value,
                 "ticket_margin_ms" => new.ticket_margin_ms = value,
@@ -89,13 +90,9 @@ impl Settings {
                 "backoff_base_ms" => new.backoff_base_ms = value,
                 "backoff_cap_ms" => new.backoff_cap_ms = value,
                 "default_lifetime_ms" => new.default_lifetime_ms = value,
-                "audit_retention" => {
-                    new.audit_retention = u32::try_from(value).unwrap_or(u32::MAX);
-                }
+                "audit_retention" => new.audit_retention = count,
                 "audit_max_age_ms" => new.audit_max_age_ms = value,
-                "audit_routine_retention" => {
-                    new.audit_routine_retention = u32::try_from(value).unwrap_or(u32::MAX);
-                }
+                "audit_routine_retention" => new.audit_routine_retention = count,
                 "shards" => {
                     return Err(SettingsError {
                         setting: "shards",
@@ -117,61 +114,36 @@ impl Settings {
     /// # Errors
     /// The first invalid setting.
     pub fn validate(&self) -> Result<(), SettingsError> {
-        let rules = [
-            (
-                "shards",
-                "must be 1 to 4096",
-                (1..=4096).contains(&self.shards),
-            ),
-            (
-                "ticket_ttl_ms",
-                "must be 1000 to 600000",
-                (1_000..=600_000).contains(&self.ticket_ttl_ms),
-            ),
+        let margins = self.ticket_ttl_ms / 10..=self.ticket_ttl_ms / 2;
+        let (setting, problem) = if !(1..=4096).contains(&self.shards) {
+            ("shards", "must be 1 to 4096")
+        } else if !(1_000..=600_000).contains(&self.ticket_ttl_ms) {
+            ("ticket_ttl_ms", "must be 1000 to 600000")
+        } else if !margins.contains(&self.ticket_margin_ms) {
             (
                 "ticket_margin_ms",
                 "must be at least a tenth and at most half of ticket_ttl_ms",
-                (self.ticket_ttl_ms / 10..=self.ticket_ttl_ms / 2).contains(&self.ticket_margin_ms),
-            ),
-            (
-                "doubt_wait_ms",
-                "must be at most 3600000",
-                self.doubt_wait_ms <= 3_600_000,
-            ),
+            )
+        } else if self.doubt_wait_ms > 3_600_000 {
+            ("doubt_wait_ms", "must be at most 3600000")
+        } else if !(10..=self.backoff_cap_ms).contains(&self.backoff_base_ms) {
             (
                 "backoff_base_ms",
                 "must be at least 10 and at most backoff_cap_ms",
-                (10..=self.backoff_cap_ms).contains(&self.backoff_base_ms),
-            ),
-            (
-                "backoff_cap_ms",
-                "must be at most 86400000",
-                self.backoff_cap_ms <= 86_400_000,
-            ),
-            (
-                "default_lifetime_ms",
-                "must be 1000 to 86400000",
-                (1_000..=86_400_000).contains(&self.default_lifetime_ms),
-            ),
-            (
-                "audit_retention",
-                "must be 100 to 1000000",
-                (100..=1_000_000).contains(&self.audit_retention),
-            ),
-            (
-                "audit_routine_retention",
-                "must be 100 to 1000000",
-                (100..=1_000_000).contains(&self.audit_routine_retention),
-            ),
-            (
-                "audit_max_age_ms",
-                "must be at least 3600000",
-                self.audit_max_age_ms >= 3_600_000,
-            ),
-        ];
-        match rules.iter().find(|(_, _, holds)| !holds) {
-            Some((setting, problem, _)) => Err(SettingsError { setting, problem }),
-            None => Ok(()),
-        }
+            )
+        } else if self.backoff_cap_ms > 86_400_000 {
+            ("backoff_cap_ms", "must be at most 86400000")
+        } else if !(1_000..=86_400_000).contains(&self.default_lifetime_ms) {
+            ("default_lifetime_ms", "must be 1000 to 86400000")
+        } else if !(100..=1_000_000).contains(&self.audit_retention) {
+            ("audit_retention", "must be 100 to 1000000")
+        } else if !(100..=1_000_000).contains(&self.audit_routine_retention) {
+            ("audit_routine_retention", "must be 100 to 1000000")
+        } else if self.audit_max_age_ms < 3_600_000 {
+            ("audit_max_age_ms", "must be at least 3600000")
+        } else {
+            return Ok(());
+        };
+        Err(SettingsError { setting, problem })
     }
 }

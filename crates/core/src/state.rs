@@ -199,6 +199,14 @@ fn read<T: DeserializeOwned>(key: &Key, bytes: &[u8]) -> Result<T, BadRecord> {
     encoding::decode(bytes).map_err(|e| BadRecord::Damaged(format!("{key:?} {e}")))
 }
 
+fn put<K: Ord + Clone, V>(map: &mut OrdMap<K, Arc<V>>, id: K, value: V) {
+    map.insert(id, Arc::new(value));
+}
+
+fn encoded<K: Ord, V: Serialize>(map: &OrdMap<K, Arc<V>>, id: &K) -> Option<Vec<u8>> {
+    map.get(id).map(|value| encoding::encode(value.as_ref()))
+}
+
 impl State {
     /// The settings, or the defaults before the bootstrap.
     pub fn settings(&self) -> Settings {
@@ -313,6 +321,18 @@ impl State {
         }
     }
 
+    pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
+        let name = (provider.workspace.clone(), provider.name.clone());
+        self.provider_names.insert(name, id);
+        put(&mut self.providers, id, provider);
+    }
+
+    pub(crate) fn put_sandbox(&mut self, id: SandboxId, sandbox: Sandbox) {
+        let name = (sandbox.workspace.clone(), sandbox.name.clone());
+        self.sandbox_names.insert(name, id);
+        put(&mut self.sandboxes, id, sandbox);
+    }
+
     pub(crate) fn put_audit(&mut self, record: AuditRecord) {
         self.audit_numbers_mut(record.trail).insert(record.number);
         self.audit.insert(record.number, Arc::new(record));
@@ -325,59 +345,45 @@ impl State {
 
     /// The encoded record of an object; `None` if it does not exist.
     pub fn record(&self, key: &Key) -> Option<Vec<u8>> {
-        use crate::encoding::encode as bytes;
         match key {
-            Key::Meta => Some(bytes(&self.meta)),
-            Key::DataKey(id) => self.data_keys.get(id).map(|v| bytes(v.as_ref())),
-            Key::Replica(id) => self.replicas.get(id).map(|v| bytes(v.as_ref())),
-            Key::Shard(id) => self.shards.get(id).map(|v| bytes(v.as_ref())),
-            Key::Provider(id) => self.providers.get(id).map(|v| bytes(v.as_ref())),
-            Key::Credential(id) => self.credentials.get(id).map(|v| bytes(v.as_ref())),
-            Key::Route(workspace, name) => self
-                .routes
-                .get(&(workspace.clone(), name.clone()))
-                .map(|v| bytes(v.as_ref())),
-            Key::Workspace(name) => self.workspaces.get(name).map(|v| bytes(v.as_ref())),
-            Key::Sandbox(id) => self.sandboxes.get(id).map(|v| bytes(v.as_ref())),
-            Key::Audit(number) => self.audit.get(number).map(|v| bytes(v.as_ref())),
-            Key::Answer(id) => self.answers.get(id).map(|v| bytes(v.as_ref())),
-            Key::SigningKey(id) => self.signing_keys.get(id).map(|v| bytes(v.as_ref())),
-            Key::Profile(scope, id) => self
-                .profiles
-                .get(&(scope.clone(), id.clone()))
-                .map(|v| bytes(v.as_ref())),
-            Key::ClusterCa => self.authority.as_ref().map(|v| bytes(v.as_ref())),
-            Key::JoinToken(id) => self.join_tokens.get(id).map(|v| bytes(v.as_ref())),
-            Key::Revocation(id) => self.revocations.get(id).map(|v| bytes(v.as_ref())),
-            Key::Client(id) => self.clients.get(id).map(|v| bytes(v.as_ref())),
+            Key::Meta => Some(encoding::encode(&self.meta)),
+            Key::DataKey(id) => encoded(&self.data_keys, id),
+            Key::Replica(id) => encoded(&self.replicas, id),
+            Key::Shard(id) => encoded(&self.shards, id),
+            Key::Provider(id) => encoded(&self.providers, id),
+            Key::Credential(id) => encoded(&self.credentials, id),
+            Key::Route(workspace, name) => {
+                encoded(&self.routes, &(workspace.clone(), name.clone()))
+            }
+            Key::Workspace(name) => encoded(&self.workspaces, name),
+            Key::Sandbox(id) => encoded(&self.sandboxes, id),
+            Key::Audit(number) => encoded(&self.audit, number),
+            Key::Answer(id) => encoded(&self.answers, id),
+            Key::SigningKey(id) => encoded(&self.signing_keys, id),
+            Key::Profile(scope, id) => encoded(&self.profiles, &(scope.clone(), id.clone())),
+            Key::ClusterCa => self.authority.as_deref().map(encoding::encode),
+            Key::JoinToken(id) => encoded(&self.join_tokens, id),
+            Key::Revocation(id) => encoded(&self.revocations, id),
+            Key::Client(id) => encoded(&self.clients, id),
         }
     }
 
     /// The keys of all records in order.
     pub fn keys(&self) -> impl Iterator<Item = Key> + '_ {
+        let (routes, profiles) = (self.routes.keys().cloned(), self.profiles.keys().cloned());
         std::iter::once(Key::Meta)
             .chain(self.data_keys.keys().map(|id| Key::DataKey(*id)))
             .chain(self.replicas.keys().map(|id| Key::Replica(*id)))
             .chain(self.shards.keys().map(|id| Key::Shard(*id)))
             .chain(self.providers.keys().map(|id| Key::Provider(*id)))
             .chain(self.credentials.keys().cloned().map(Key::Credential))
-            .chain(
-                self.routes
-                    .keys()
-                    .cloned()
-                    .map(|(workspace, name)| Key::Route(workspace, name)),
-            )
+            .chain(routes.map(|(workspace, name)| Key::Route(workspace, name)))
             .chain(self.workspaces.keys().cloned().map(Key::Workspace))
             .chain(self.sandboxes.keys().map(|id| Key::Sandbox(*id)))
             .chain(self.audit.keys().map(|n| Key::Audit(*n)))
             .chain(self.answers.keys().map(|id| Key::Answer(*id)))
             .chain(self.signing_keys.keys().map(|id| Key::SigningKey(*id)))
-            .chain(
-                self.profiles
-                    .keys()
-                    .cloned()
-                    .map(|(scope, id)| Key::Profile(scope, id)),
-            )
+            .chain(profiles.map(|(scope, id)| Key::Profile(scope, id)))
             .chain(self.authority.iter().map(|_| Key::ClusterCa))
             .chain(self.join_tokens.keys().map(|id| Key::JoinToken(*id)))
             .chain(self.revocations.keys().cloned().map(Key::Revocation))
@@ -416,68 +422,36 @@ impl State {
                 version::check(read::<Level>(key, bytes)?.feature_level)?;
                 self.meta = read(key, bytes)?;
             }
-            Key::DataKey(id) => {
-                self.data_keys.insert(*id, Arc::new(read(key, bytes)?));
-            }
-            Key::Replica(id) => {
-                self.replicas.insert(*id, Arc::new(read(key, bytes)?));
-            }
-            Key::Shard(id) => {
-                self.shards.insert(*id, Arc::new(read(key, bytes)?));
-            }
-            Key::Provider(id) => {
-                let provider: Provider = read(key, bytes)?;
-                self.provider_names
-                    .insert((provider.workspace.clone(), provider.name.clone()), *id);
-                self.providers.insert(*id, Arc::new(provider));
-            }
+            Key::DataKey(id) => put(&mut self.data_keys, *id, read(key, bytes)?),
+            Key::Replica(id) => put(&mut self.replicas, *id, read(key, bytes)?),
+            Key::Shard(id) => put(&mut self.shards, *id, read(key, bytes)?),
+            Key::Provider(id) => self.put_provider(*id, read(key, bytes)?),
             Key::Credential(id) => {
                 let credential: Credential = read(key, bytes)?;
                 self.tickets.update(&credential);
                 self.credentials.insert(id.clone(), Arc::new(credential));
             }
             Key::Route(workspace, name) => {
-                self.routes.insert(
-                    (workspace.clone(), name.clone()),
-                    Arc::new(read(key, bytes)?),
-                );
+                let id = (workspace.clone(), name.clone());
+                put(&mut self.routes, id, read(key, bytes)?);
             }
-            Key::Workspace(name) => {
-                self.workspaces
-                    .insert(name.clone(), Arc::new(read(key, bytes)?));
-            }
-            Key::Sandbox(id) => {
-                let sandbox: Sandbox = read(key, bytes)?;
-                self.sandbox_names
-                    .insert((sandbox.workspace.clone(), sandbox.name.clone()), *id);
-                self.sandboxes.insert(*id, Arc::new(sandbox));
-            }
+            Key::Workspace(name) => put(&mut self.workspaces, name.clone(), read(key, bytes)?),
+            Key::Sandbox(id) => self.put_sandbox(*id, read(key, bytes)?),
             Key::Audit(_) => self.put_audit(read(key, bytes)?),
             Key::Answer(id) => {
                 let answer: Answer = read(key, bytes)?;
                 self.answer_order.insert(answer.position, *id);
                 self.answers.insert(*id, Arc::new(answer));
             }
-            Key::SigningKey(id) => {
-                self.signing_keys.insert(*id, Arc::new(read(key, bytes)?));
-            }
+            Key::SigningKey(id) => put(&mut self.signing_keys, *id, read(key, bytes)?),
             Key::Profile(scope, id) => {
-                self.profiles
-                    .insert((scope.clone(), id.clone()), Arc::new(read(key, bytes)?));
+                let id = (scope.clone(), id.clone());
+                put(&mut self.profiles, id, read(key, bytes)?);
             }
-            Key::ClusterCa => {
-                self.authority = Some(Arc::new(read(key, bytes)?));
-            }
-            Key::JoinToken(id) => {
-                self.join_tokens.insert(*id, Arc::new(read(key, bytes)?));
-            }
-            Key::Revocation(id) => {
-                self.revocations
-                    .insert(id.clone(), Arc::new(read(key, bytes)?));
-            }
-            Key::Client(id) => {
-                self.clients.insert(*id, Arc::new(read(key, bytes)?));
-            }
+            Key::ClusterCa => self.authority = Some(Arc::new(read(key, bytes)?)),
+            Key::JoinToken(id) => put(&mut self.join_tokens, *id, read(key, bytes)?),
+            Key::Revocation(id) => put(&mut self.revocations, id.clone(), read(key, bytes)?),
+            Key::Client(id) => put(&mut self.clients, *id, read(key, bytes)?),
         }
         Ok(())
     }

@@ -34,17 +34,10 @@ impl Tx<'_> {
 
     /// Begins the change to another CA. Open join tokens name the old one, so they are deleted.
     pub(super) fn replace_authority(&mut self, command: &ReplaceClusterCa) -> Outcome {
-        let ReplaceClusterCa { certificate, key } = command;
         let authority = self.settled_authority()?;
-        self.put_authority(
-            authority,
-            Some(CaStep::Next {
-                certificate: certificate.to_vec(),
-                key: key.clone(),
-            }),
-        );
-        for id in self.state.join_tokens.keys().copied().collect::<Vec<_>>() {
-            self.state.join_tokens.remove(&id);
+        let (certificate, key) = (command.certificate.clone(), command.key.clone());
+        self.put_authority(authority, Some(CaStep::Next { certificate, key }));
+        for (id, _) in std::mem::take(&mut self.state.join_tokens) {
             self.touched.insert(Key::JoinToken(id));
         }
         self.audit_change("replace-authority", "begun");
@@ -62,13 +55,10 @@ impl Tx<'_> {
         };
         match change.step {
             CaStep::Next { certificate, key } => {
-                let former = std::mem::replace(&mut authority.certificate, certificate);
+                let certificate = std::mem::replace(&mut authority.certificate, certificate);
                 authority.key = key;
                 authority.since = self.stamp.at;
-                let step = CaStep::Former {
-                    certificate: former,
-                };
-                self.put_authority(authority, Some(step));
+                self.put_authority(authority, Some(CaStep::Former { certificate }));
                 self.note_destruction();
                 self.audit_change("replace-authority", "the new one signs");
             }
@@ -131,13 +121,7 @@ impl Tx<'_> {
 
     /// A replica that has used a token may repeat the request until the expiry, unless it was removed.
     pub(super) fn admit_replica(&mut self, command: &AdmitReplica) -> Outcome {
-        let AdmitReplica {
-            token: id,
-            installation,
-            key,
-            ref peer_address,
-            ref api_address,
-        } = *command;
+        let (id, installation, key) = (command.token, command.installation, command.key);
         let bad = |why| Err(Refusal::BadJoinToken(why));
         let Some(token) = self.state.join_tokens.get(&id).cloned() else {
             return bad(BadJoinToken::Unknown);
@@ -151,7 +135,7 @@ impl Tx<'_> {
                 return bad(BadJoinToken::Used);
             }
         }
-        let done = self.put_replica(installation, peer_address, api_address)?;
+        let done = self.put_replica(installation, &command.peer_address, &command.api_address)?;
         if let (None, Done::Replica(replica)) = (token.used, &done) {
             let used = Some(JoinedReplica {
                 installation,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Tx;
+use super::provider::check_count;
 use crate::audit::{
     AuditEvent, AuditRecord, Link, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail,
 };
@@ -16,14 +17,8 @@ const DROPS_MAX: usize = 64;
 
 impl Tx<'_> {
     pub(super) fn record_denied_calls(&mut self, command: &RecordDeniedCalls) -> Outcome {
-        let calls = &command.calls;
-        if calls.len() > REFUSED_MAX {
-            return Err(Refusal::TooMany {
-                what: "kinds of refused calls".to_owned(),
-                max: REFUSED_MAX,
-            });
-        }
-        for (by, refused) in calls {
+        check_count("kinds of refused calls", command.calls.len(), REFUSED_MAX)?;
+        for (by, refused) in &command.calls {
             let texts = [&by.who, &by.from, &refused.method, &refused.reason];
             if texts.iter().all(|text| text.len() <= TEXT_MAX) {
                 let refused = RefusedCalls {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::provider::check_count;
-use super::{Tx, changed};
+use super::{Tx, changed, cloned};
 use crate::client::{ClientAuthMethod, ClientSecret, OAuthClient, limit};
 use crate::command::{
     CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
@@ -13,12 +13,7 @@ use crate::record::Key;
 
 impl Tx<'_> {
     pub(super) fn create_client(&mut self, command: &CreateClient) -> Outcome {
-        let CreateClient {
-            id,
-            ref workspace,
-            ref name,
-            ref config,
-        } = *command;
+        let (id, workspace, name) = (command.id, &command.workspace, &command.name);
         let is_taken = self.state.client_named(workspace, name).is_some();
         if is_taken || self.state.clients.contains_key(&id) {
             return Err(Refusal::AlreadyExists(Kind::Client));
@@ -26,7 +21,7 @@ impl Tx<'_> {
         let others = self.state.clients.values();
         let others = others.filter(|c| c.workspace == *workspace).count();
         check_count("clients", others + 1, limit::CLIENTS)?;
-        let bindings = &config.credentials;
+        let bindings = &command.config.credentials;
         check_count("credentials", bindings.len(), limit::CREDENTIALS)?;
         for binding in bindings {
             let provider = self.provider(binding.provider)?;
@@ -43,7 +38,7 @@ impl Tx<'_> {
             id,
             workspace: workspace.clone(),
             name: name.clone(),
-            config: config.clone(),
+            config: command.config.clone(),
             created_at: self.stamp.at,
         });
         Ok(Done::Ok)
@@ -51,30 +46,18 @@ impl Tx<'_> {
 
     /// Adds a secret. The one before it stays valid for `keep_old_ms`, older ones end now.
     pub(super) fn rotate_client_secret(&mut self, command: &RotateClientSecret) -> Outcome {
-        let RotateClientSecret {
-            id,
-            secret,
-            keep_old_ms,
-        } = *command;
-        let client = self.state.clients.get(&id);
-        let mut client = client
-            .ok_or(Refusal::NotFound(Kind::Client))?
-            .as_ref()
-            .clone();
+        let mut client = cloned(self.state.clients.get(&command.id), Kind::Client)?;
         let ClientAuthMethod::Secrets(secrets) = &mut client.config.login else {
             return Err(Refusal::NoClientSecret);
         };
         let now = self.stamp.at;
-        let kept = now + Duration::from_millis(keep_old_ms);
+        let kept = now + Duration::from_millis(command.keep_old_ms);
         let newest = secrets.pop().map(|newest| ClientSecret {
             expires_at: Some(newest.expires_at.map_or(kept, |end| end.min(kept))),
             ..newest
         });
-        *secrets = newest
-            .into_iter()
-            .filter(|old| old.is_valid(now))
-            .chain([secret])
-            .collect();
+        *secrets = Vec::from_iter(newest.filter(|old| old.is_valid(now)));
+        secrets.push(command.secret);
         let object = format!("{}/{}", client.workspace, client.name);
         self.audit_change("rotate-client-secret", object);
         self.put_client(client);
@@ -94,16 +77,10 @@ impl Tx<'_> {
 
     /// An operator read a live token, or a response that can contain a refresh token.
     pub(super) fn record_token_read(&mut self, command: &RecordTokenRead) -> Outcome {
-        let RecordTokenRead {
-            ref credential,
-            is_response,
-        } = *command;
-        let provider = self.provider(credential.provider)?;
-        let object = format!(
-            "{}/{} {}",
-            provider.workspace, provider.name, credential.key
-        );
-        let name = match is_response {
+        let provider = self.provider(command.credential.provider)?;
+        let key = &command.credential.key;
+        let object = format!("{}/{} {key}", provider.workspace, provider.name);
+        let name = match command.is_response {
             true => "read-issuer-response",
             false => "read-token",
         };

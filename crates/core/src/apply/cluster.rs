@@ -15,14 +15,7 @@ use crate::time::UnixMs;
 
 impl Tx<'_> {
     pub(super) fn bootstrap(&mut self, command: &Bootstrap) -> Outcome {
-        let Bootstrap {
-            ref settings,
-            data_key,
-            ref wrapped,
-            installation,
-            ref peer_address,
-            ref api_address,
-        } = *command;
+        let (settings, installation) = (&command.settings, command.installation);
         if self.state.meta.settings.is_some() {
             return Err(Refusal::AlreadyBootstrapped);
         }
@@ -30,27 +23,20 @@ impl Tx<'_> {
             .validate()
             .map_err(|e| Refusal::BadSetting(e.to_string()))?;
         self.state.meta.settings = Some(settings.clone());
-        self.state
-            .data_keys
-            .insert(data_key, Arc::new(wrapped.clone()));
-        self.touched.insert(Key::DataKey(data_key));
+        self.put_data_key(command.data_key, command.wrapped.clone());
         self.audit_change("bootstrap", installation);
-        self.put_replica(installation, peer_address, api_address)
+        self.put_replica(installation, &command.peer_address, &command.api_address)
     }
 
     /// If the cluster has a CA, only known replicas may register without a join token.
     pub(super) fn register_replica(&mut self, command: &RegisterReplica) -> Outcome {
-        let RegisterReplica {
-            installation,
-            ref peer_address,
-            ref api_address,
-        } = *command;
+        let installation = command.installation;
         let mut replicas = self.state.replicas.values();
         let is_known = replicas.any(|r| r.installation == installation);
         if self.state.authority.is_some() && !is_known {
             return Err(Refusal::JoinTokenNeeded);
         }
-        self.put_replica(installation, peer_address, api_address)
+        self.put_replica(installation, &command.peer_address, &command.api_address)
     }
 
     pub(super) fn put_replica(
@@ -59,38 +45,29 @@ impl Tx<'_> {
         peer_address: &str,
         api_address: &str,
     ) -> Outcome {
-        let known = self
-            .state
-            .replicas
-            .values()
-            .find(|r| r.installation == installation)
-            .cloned();
-        let replica = match known {
+        let mut replicas = self.state.replicas.values();
+        let (id, joined_at) = match replicas.find(|r| r.installation == installation).cloned() {
             Some(known) => {
+                let id = known.id;
                 if (&*known.peer_address, &*known.api_address) != (peer_address, api_address) {
-                    let id = known.id;
                     self.audit_change("move-replica", format_args!("{id} to {peer_address}"));
                 }
-                Replica {
-                    peer_address: peer_address.to_owned(),
-                    api_address: api_address.to_owned(),
-                    ..known.as_ref().clone()
-                }
+                (id, known.joined_at)
             }
             None => {
                 let id = ReplicaId(self.state.meta.next_replica);
                 self.state.meta.next_replica += 1;
                 self.audit_change("register-replica", id);
-                Replica {
-                    id,
-                    installation,
-                    peer_address: peer_address.to_owned(),
-                    api_address: api_address.to_owned(),
-                    joined_at: self.date(),
-                }
+                (id, self.date())
             }
         };
-        let id = replica.id;
+        let replica = Replica {
+            id,
+            installation,
+            peer_address: peer_address.to_owned(),
+            api_address: api_address.to_owned(),
+            joined_at,
+        };
         self.touched.insert(Key::Replica(id));
         self.state.replicas.insert(id, Arc::new(replica));
         Ok(Done::Replica(id))
@@ -187,16 +164,12 @@ impl Tx<'_> {
     /// Applies all moves or none. A ticket of the previous owner stays valid until it is settled or expires;
     /// the new owner gets no ticket before (G1, G2).
     pub(super) fn assign_shards(&mut self, command: &AssignShards) -> Outcome {
-        let AssignShards {
-            based_on,
-            ref moves,
-        } = *command;
         let current = self.state.meta.placement_version;
-        if based_on != current {
+        if command.based_on != current {
             return Err(Refusal::PlacementChanged(current));
         }
         let shards = self.settings().shards;
-        for (shard, replica, _) in moves {
+        for (shard, replica, _) in &command.moves {
             if shard.0 >= shards {
                 return Err(Refusal::NotFound(Kind::Shard));
             }
@@ -204,16 +177,12 @@ impl Tx<'_> {
                 return Err(Refusal::NotFound(Kind::Replica));
             }
         }
-        for (shard, replica, session) in moves {
-            let epoch = self
-                .state
-                .shards
-                .get(shard)
-                .map_or(ShardEpoch(1), |a| ShardEpoch(a.epoch.0 + 1));
+        for (shard, replica, session) in &command.moves {
+            let last = self.state.shards.get(shard).map_or(0, |a| a.epoch.0);
             let assignment = Assignment {
                 replica: *replica,
                 session: *session,
-                epoch,
+                epoch: ShardEpoch(last + 1),
             };
             self.touched.insert(Key::Shard(*shard));
             self.state.shards.insert(*shard, Arc::new(assignment));

@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use super::Tx;
+use super::provider::check_count;
 use crate::admission::CaStep;
 use crate::command::{AddDataKey, Done, Outcome, Refusal, Reseal, RewrapDataKeys};
 use crate::keys::{self, DATA_KEYS_MAX, Place, RESEAL_MAX, Resealed, Rewrapped};
 use crate::record::Key;
-use crate::revocation::{Revocation, RevocationId, Stage, Work};
+use crate::revocation::Stage;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
 
 impl Tx<'_> {
@@ -23,12 +24,7 @@ impl Tx<'_> {
         if newest.0.checked_add(1) != Some(id.0) || wrapped.kek != under.kek {
             return Err(Refusal::KeysChanged);
         }
-        if self.state.data_keys.len() >= DATA_KEYS_MAX {
-            return Err(Refusal::TooMany {
-                what: "data keys".to_owned(),
-                max: DATA_KEYS_MAX,
-            });
-        }
+        check_count("data keys", self.state.data_keys.len() + 1, DATA_KEYS_MAX)?;
         self.put_data_key(id, wrapped.clone());
         self.audit_change("add-data-key", format_args!("data key {}", id.0));
         Ok(Done::Ok)
@@ -57,111 +53,62 @@ impl Tx<'_> {
     /// Replaces each value separately and skips those that have changed.
     pub(super) fn reseal(&mut self, command: &Reseal) -> Outcome {
         let items = &command.items;
-        if items.len() > RESEAL_MAX {
-            return Err(Refusal::TooMany {
-                what: "secrets".to_owned(),
-                max: RESEAL_MAX,
-            });
-        }
-        let done = items.iter().filter(|item| self.reseal_one(item)).count();
+        check_count("secrets", items.len(), RESEAL_MAX)?;
+        let done = items.iter().filter_map(|i| self.reseal_one(i)).count();
         Ok(Done::Resealed(u32::try_from(done).unwrap_or(u32::MAX)))
     }
 
-    fn reseal_one(&mut self, item: &Resealed) -> bool {
+    /// `None` if the value is skipped.
+    fn reseal_one(&mut self, item: &Resealed) -> Option<()> {
         let is_newer = item.to.key > item.from.key;
         if !is_newer || !self.state.data_keys.contains_key(&item.to.key) {
-            return false;
+            return None;
         }
-        let replace = |sealed: Option<&mut Sealed>| {
-            let sealed = sealed.filter(|sealed| sealed.id() == item.from);
-            sealed.map(|sealed| *sealed = item.to.clone()).is_some()
-        };
+        let replace = |old: &mut Sealed| (old.id() == item.from).then(|| *old = item.to.clone());
         match &item.place {
             Place::Value { credential, output } => {
-                let Ok(mut credential) = self.credential(credential) else {
-                    return false;
-                };
-                let value = credential.value.as_mut();
-                let done = replace(value.and_then(|v| v.outputs.get_mut(output)));
-                if done {
-                    self.put_credential(credential);
-                }
-                done
+                let mut credential = self.credential(credential).ok()?;
+                replace(credential.value.as_mut()?.outputs.get_mut(output)?)?;
+                self.put_credential(credential);
             }
             Place::Material { credential, name } => {
-                let Ok(mut credential) = self.credential(credential) else {
-                    return false;
-                };
-                let refresh = credential.refresh.as_mut();
-                let done = replace(refresh.and_then(|r| r.material.get_mut(name)));
-                if done {
-                    self.put_credential(credential);
-                }
-                done
+                let mut credential = self.credential(credential).ok()?;
+                replace(credential.refresh.as_mut()?.material.get_mut(name)?)?;
+                self.put_credential(credential);
             }
             Place::SigningKey(id) => {
-                let Some(key) = self.state.signing_keys.get(id) else {
-                    return false;
-                };
-                let mut key = key.as_ref().clone();
-                let done = replace(Some(&mut key.private));
-                if done {
-                    self.touched.insert(Key::SigningKey(*id));
-                    self.state.signing_keys.insert(*id, Arc::new(key));
-                }
-                done
+                let mut key = self.state.signing_keys.get(id)?.as_ref().clone();
+                replace(&mut key.private)?;
+                self.touched.insert(Key::SigningKey(*id));
+                self.state.signing_keys.insert(*id, Arc::new(key));
             }
-            Place::ClusterCa => {
-                let Some(authority) = self.state.authority.as_ref() else {
-                    return false;
-                };
-                let mut authority = authority.as_ref().clone();
-                let done = replace(Some(&mut authority.key));
-                if done {
-                    self.touched.insert(Key::ClusterCa);
-                    self.state.authority = Some(Arc::new(authority));
+            Place::ClusterCa | Place::NextClusterCa => {
+                let mut authority = self.state.authority.as_deref()?.clone();
+                match (&item.place, authority.change.as_mut().map(|c| &mut c.step)) {
+                    (Place::ClusterCa, _) => replace(&mut authority.key)?,
+                    (_, Some(CaStep::Next { key, .. })) => replace(key)?,
+                    (_, Some(CaStep::Former { .. }) | None) => return None,
                 }
-                done
-            }
-            Place::NextClusterCa => {
-                let Some(mut authority) = self.state.authority.as_deref().cloned() else {
-                    return false;
-                };
-                let done = match authority.change.as_mut().map(|change| &mut change.step) {
-                    Some(CaStep::Next { key, .. }) => replace(Some(key)),
-                    Some(CaStep::Former { .. }) | None => false,
-                };
-                if done {
-                    self.touched.insert(Key::ClusterCa);
-                    self.state.authority = Some(Arc::new(authority));
-                }
-                done
+                self.touched.insert(Key::ClusterCa);
+                self.state.authority = Some(Arc::new(authority));
             }
             Place::RevokedMaterial { revocation, name } => {
-                self.reseal_work(revocation, |work| replace(work.material.get_mut(name)))
+                let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
+                replace(work.material.get_mut(name)?)?;
+                revocation.stage = Stage::Open(work);
+                self.put_revocation(revocation);
             }
             Place::RevokedToken { revocation, index } => {
-                self.reseal_work(revocation, |work| replace(work.tokens.get_mut(*index)))
+                let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
+                replace(work.tokens.get_mut(*index)?)?;
+                revocation.stage = Stage::Open(work);
+                self.put_revocation(revocation);
             }
         }
+        Some(())
     }
 
-    fn reseal_work(&mut self, id: &RevocationId, replace: impl FnOnce(&mut Work) -> bool) -> bool {
-        let Ok((revocation, mut work)) = self.open_revocation(id) else {
-            return false;
-        };
-        let done = replace(&mut work);
-        if done {
-            let stage = Stage::Open(work);
-            self.put_revocation(Revocation {
-                stage,
-                ..revocation
-            });
-        }
-        done
-    }
-
-    fn put_data_key(&mut self, id: DataKeyId, wrapped: WrappedKey) {
+    pub(super) fn put_data_key(&mut self, id: DataKeyId, wrapped: WrappedKey) {
         self.touched.insert(Key::DataKey(id));
         self.state.data_keys.insert(id, Arc::new(wrapped));
     }

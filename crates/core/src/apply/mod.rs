@@ -29,7 +29,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use crate::audit::Origin;
-use crate::command::{Answer, Command, Done, Outcome, Proposal, Refusal};
+use crate::command::{Answer, Command, Done, Kind, Outcome, Proposal, Refusal};
 use crate::credential::{Credential, Value};
 use crate::id::{CredentialId, Position, ProviderId, RequestId};
 use crate::provider::{Provider, Sandbox};
@@ -240,11 +240,7 @@ impl Tx<'_> {
     /// Stores a record and marks it as changed.
     fn put_provider(&mut self, provider: Provider) {
         self.touched.insert(Key::Provider(provider.id));
-        self.state.provider_names.insert(
-            (provider.workspace.clone(), provider.name.clone()),
-            provider.id,
-        );
-        self.state.providers.insert(provider.id, Arc::new(provider));
+        self.state.put_provider(provider.id, provider);
     }
 
     fn put_credential(&mut self, credential: Credential) {
@@ -267,27 +263,15 @@ impl Tx<'_> {
 
     fn put_sandbox(&mut self, sandbox: Sandbox) {
         self.touched.insert(Key::Sandbox(sandbox.id));
-        self.state.sandbox_names.insert(
-            (sandbox.workspace.clone(), sandbox.name.clone()),
-            sandbox.id,
-        );
-        self.state.sandboxes.insert(sandbox.id, Arc::new(sandbox));
+        self.state.put_sandbox(sandbox.id, sandbox);
     }
 
     fn provider(&self, id: ProviderId) -> Result<Provider, Refusal> {
-        self.state
-            .providers
-            .get(&id)
-            .map(|p| p.as_ref().clone())
-            .ok_or(Refusal::NotFound(crate::command::Kind::Provider))
+        cloned(self.state.providers.get(&id), Kind::Provider)
     }
 
     fn credential(&self, id: &CredentialId) -> Result<Credential, Refusal> {
-        self.state
-            .credentials
-            .get(id)
-            .map(|c| c.as_ref().clone())
-            .ok_or(Refusal::NotFound(crate::command::Kind::Credential))
+        cloned(self.state.credentials.get(id), Kind::Credential)
     }
 
     fn remember(&mut self, request: RequestId, answer: &Answer) {
@@ -305,12 +289,13 @@ impl Tx<'_> {
     }
 }
 
+/// A copy of a record that has to exist.
+fn cloned<T: Clone>(record: Option<&Arc<T>>, kind: Kind) -> Result<T, Refusal> {
+    record.map(|r| T::clone(r)).ok_or(Refusal::NotFound(kind))
+}
+
 /// Refuses a command if `expected` is given and outdated.
-fn check_version(
-    kind: crate::command::Kind,
-    current: u64,
-    expected: Option<u64>,
-) -> Result<(), Refusal> {
+fn check_version(kind: Kind, current: u64, expected: Option<u64>) -> Result<(), Refusal> {
     match expected {
         Some(expected) if expected != current => Err(Refusal::VersionMismatch { kind, current }),
         _ => Ok(()),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::provider::check_count;
-use super::{Tx, changed, check_version};
+use super::{Tx, changed, check_version, cloned};
 use crate::command::{DeleteProfile, Done, ImportProfiles, Kind, Outcome, Refusal, UpdateProfile};
 use crate::id::ProfileId;
 use crate::profile::{CustomProfile, Scope, limit};
@@ -42,26 +42,17 @@ impl Tx<'_> {
     }
 
     pub(super) fn update_profile(&mut self, command: &UpdateProfile) -> Outcome {
-        let UpdateProfile {
-            ref scope,
-            ref profile,
-            expected_version,
-        } = *command;
+        let UpdateProfile { scope, profile, .. } = command;
         let key = (scope.clone(), profile.id.clone());
-        let known = self
-            .state
-            .profiles
-            .get(&key)
-            .ok_or(Refusal::NotFound(Kind::Profile))?;
-        check_version(Kind::Profile, known.version, expected_version)?;
+        let known = cloned(self.state.profiles.get(&key), Kind::Profile)?;
+        check_version(Kind::Profile, known.version, command.expected_version)?;
         let version = known.version + 1;
-        let updated = CustomProfile {
+        self.put_profile(CustomProfile {
             profile: profile.clone(),
             version,
             touched: self.stamp.position,
-            ..known.as_ref().clone()
-        };
-        self.put_profile(updated);
+            ..known
+        });
         self.audit_change("update-profile", format_args!("{scope}/{}", profile.id));
         Ok(Done::Version(version))
     }

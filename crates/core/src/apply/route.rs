@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::provider::check_count;
 use super::{Tx, changed};
 use crate::command::{DeleteRoute, Done, Kind, Outcome, Refusal, SetRoute};
 use crate::provider::{Route, limit};
@@ -10,39 +11,25 @@ use crate::state::WorkspaceMarks;
 
 impl Tx<'_> {
     pub(super) fn set_route(&mut self, command: &SetRoute) -> Outcome {
-        let SetRoute {
-            ref workspace,
-            ref name,
-            provider,
-            ref credential,
-            ref model,
-            timeout_secs,
-        } = *command;
-        let target = self.provider(provider)?;
+        let (workspace, name) = (&command.workspace, &command.name);
+        let target = self.provider(command.provider)?;
         if target.workspace != *workspace {
             return Err(Refusal::OtherWorkspace);
         }
-        if credential
-            .as_ref()
-            .is_some_and(|key| !target.credentials.contains(key))
-        {
+        let credential = command.credential.as_ref();
+        if credential.is_some_and(|key| !target.credentials.contains(key)) {
             return Err(Refusal::NotFound(Kind::Credential));
         }
-        if model.len() > limit::MODEL {
-            return Err(Refusal::TooMany {
-                what: "bytes in the model".to_owned(),
-                max: limit::MODEL,
-            });
-        }
+        check_count("bytes in the model", command.model.len(), limit::MODEL)?;
         let key = (workspace.clone(), name.clone());
         let version = self.state.routes.get(&key).map_or(1, |r| r.version + 1);
         let route = Route {
             workspace: workspace.clone(),
             name: name.clone(),
-            provider,
-            credential: credential.clone(),
-            model: model.to_owned(),
-            timeout_secs,
+            provider: command.provider,
+            credential: credential.cloned(),
+            model: command.model.clone(),
+            timeout_secs: command.timeout_secs,
             version,
             touched: self.stamp.position,
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::provider::check_count;
-use super::{Tx, changed, check_version};
+use super::{Tx, changed, check_version, cloned};
 use crate::command::{
     AddSigningKey, AttachProvider, CreateSandbox, DeleteSandbox, DetachProvider, Done, Kind,
     Outcome, RecordRenewal, Refusal, RevokeSandboxTokens,
@@ -17,13 +17,7 @@ use crate::signing::{self, SIGNING_KEYS_MAX, SigningKey};
 
 impl Tx<'_> {
     pub(super) fn create_sandbox(&mut self, command: &CreateSandbox) -> Outcome {
-        let CreateSandbox {
-            id,
-            ref workspace,
-            ref name,
-            ref providers,
-            ref identity,
-        } = *command;
+        let (id, workspace, name) = (command.id, &command.workspace, &command.name);
         if self.state.sandbox_named(workspace, name).is_some()
             || self.state.sandboxes.contains_key(&id)
         {
@@ -36,12 +30,12 @@ impl Tx<'_> {
             providers: Vec::new(),
             token_epoch: 1,
             renewals: Vec::new(),
-            identity: identity.clone(),
+            identity: command.identity.clone(),
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,
         };
-        for provider in providers {
+        for provider in &command.providers {
             self.check_attach(&sandbox, *provider)?;
             if !sandbox.providers.contains(provider) {
                 sandbox.providers.push(*provider);
@@ -58,22 +52,15 @@ impl Tx<'_> {
             return changed(false);
         };
         self.touched.insert(Key::Sandbox(id));
-        self.state
-            .sandbox_names
-            .remove(&(sandbox.workspace.clone(), sandbox.name.clone()));
-        self.audit_change(
-            "delete-sandbox",
-            format_args!("{}/{}", sandbox.workspace, sandbox.name),
-        );
+        let (workspace, name) = (sandbox.workspace.clone(), sandbox.name.clone());
+        self.audit_change("delete-sandbox", format_args!("{workspace}/{name}"));
+        self.state.sandbox_names.remove(&(workspace, name));
         changed(true)
     }
 
     /// Invalidates the sandbox's tokens. Its bundle does not change.
     pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
-        let id = command.id;
-        let sandbox = self.state.sandboxes.get(&id);
-        let sandbox = sandbox.ok_or(Refusal::NotFound(Kind::Sandbox))?;
-        let mut sandbox = sandbox.as_ref().clone();
+        let mut sandbox = self.sandbox(command.id)?;
         sandbox.token_epoch += 1;
         self.audit_change(
             "revoke-sandbox-tokens",
@@ -85,18 +72,12 @@ impl Tx<'_> {
 
     /// Keeps replaced keys as long as their tokens can be valid; with `revoke`, removes them at once.
     pub(super) fn add_signing_key(&mut self, command: &AddSigningKey) -> Outcome {
-        let AddSigningKey {
-            id,
-            replaces,
-            ref public,
-            ref private,
-            revoke,
-        } = *command;
+        let AddSigningKey { id, revoke, .. } = *command;
         let newest = signing::newest(self.state).map(|key| key.id);
         if newest == Some(id) {
             return Ok(Done::Ok);
         }
-        if newest != replaces || self.state.signing_keys.contains_key(&id) {
+        if newest != command.replaces || self.state.signing_keys.contains_key(&id) {
             return Err(Refusal::SigningKeyReplaced);
         }
         let now = self.stamp.at;
@@ -115,20 +96,18 @@ impl Tx<'_> {
             self.touched.insert(Key::SigningKey(key.id));
             self.note_destruction();
         }
-        for key in kept {
+        let new = SigningKey {
+            id,
+            public: command.public.clone(),
+            private: command.private.clone(),
+            added: self.stamp.position,
+            since: now,
+            replaced_at: None,
+        };
+        for key in kept.into_iter().chain([new]) {
             self.touched.insert(Key::SigningKey(key.id));
             self.state.signing_keys.insert(key.id, Arc::new(key));
         }
-        let key = SigningKey {
-            id,
-            public: public.to_vec(),
-            private: private.clone(),
-            added: self.stamp.position,
-            since: self.stamp.at,
-            replaced_at: None,
-        };
-        self.touched.insert(Key::SigningKey(id));
-        self.state.signing_keys.insert(id, Arc::new(key));
         match revoke {
             true => self.audit_change("add-signing-key", format_args!("{id}, older ones revoked")),
             false => self.audit_change("add-signing-key", id),
@@ -138,13 +117,9 @@ impl Tx<'_> {
 
     /// Records that a sandbox renewed its token. `Changed(true)` means that two holders renew copies of one token.
     pub(super) fn record_renewal(&mut self, command: &RecordRenewal) -> Outcome {
-        let RecordRenewal {
-            sandbox: id,
-            ref renewal,
-        } = *command;
-        let mut sandbox = self.sandbox(id)?;
+        let mut sandbox = self.sandbox(command.sandbox)?;
         let name = format!("{}/{}", sandbox.workspace, sandbox.name);
-        let is_shared = renewal::note(&mut sandbox.renewals, renewal);
+        let is_shared = renewal::note(&mut sandbox.renewals, &command.renewal);
         self.put_sandbox(sandbox);
         self.audit_routine_change("renew-sandbox-token", &name);
         if is_shared {
@@ -154,13 +129,9 @@ impl Tx<'_> {
     }
 
     pub(super) fn attach_provider(&mut self, command: &AttachProvider) -> Outcome {
-        let AttachProvider {
-            sandbox: id,
-            provider,
-            expected_version,
-        } = *command;
-        let mut sandbox = self.sandbox(id)?;
-        check_version(Kind::Sandbox, sandbox.version, expected_version)?;
+        let provider = command.provider;
+        let mut sandbox = self.sandbox(command.sandbox)?;
+        check_version(Kind::Sandbox, sandbox.version, command.expected_version)?;
         let attached = self.check_attach(&sandbox, provider)?;
         if sandbox.providers.contains(&provider) {
             return changed(false);
@@ -171,13 +142,9 @@ impl Tx<'_> {
     }
 
     pub(super) fn detach_provider(&mut self, command: &DetachProvider) -> Outcome {
-        let DetachProvider {
-            sandbox: id,
-            provider,
-            expected_version,
-        } = *command;
-        let mut sandbox = self.sandbox(id)?;
-        check_version(Kind::Sandbox, sandbox.version, expected_version)?;
+        let provider = command.provider;
+        let mut sandbox = self.sandbox(command.sandbox)?;
+        check_version(Kind::Sandbox, sandbox.version, command.expected_version)?;
         let detached = self.provider(provider)?;
         if !sandbox.providers.contains(&provider) {
             return changed(false);
@@ -188,11 +155,7 @@ impl Tx<'_> {
     }
 
     fn sandbox(&self, id: SandboxId) -> Result<Sandbox, Refusal> {
-        self.state
-            .sandboxes
-            .get(&id)
-            .map(|s| s.as_ref().clone())
-            .ok_or(Refusal::NotFound(Kind::Sandbox))
+        cloned(self.state.sandboxes.get(&id), Kind::Sandbox)
     }
 
     fn touch_sandbox(&mut self, mut sandbox: Sandbox, command: &str, provider: &Provider) {

@@ -70,23 +70,18 @@ impl Profile {
     /// The endpoints that accept the credentials of a provider with these settings, sorted and without duplicates. An
     /// endpoint with missing or invalid placeholders is left out, which never allows more than the profile.
     pub fn bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
-        let mut bindings: Vec<Binding> = self
-            .endpoints
-            .iter()
-            .filter_map(|endpoint| {
-                let host = template::fill(&endpoint.host, |name| self.config_value(config, name));
-                Some((endpoint, host.ok()?.to_ascii_lowercase()))
-            })
-            .flat_map(|(endpoint, host)| {
-                endpoint.ports.iter().map(move |port| Binding {
-                    host: host.trim_end_matches('.').to_owned(),
-                    port: *port,
-                    path: endpoint.path.clone(),
-                    body_rewrite: endpoint.body_rewrite,
-                    refused_statuses: endpoint.refused_statuses.clone(),
-                })
-            })
-            .collect();
+        let mut bindings = Vec::new();
+        for endpoint in &self.endpoints {
+            let host = template::fill(&endpoint.host, |name| self.config_value(config, name));
+            let Ok(host) = host else { continue };
+            bindings.extend(endpoint.ports.iter().map(|port| Binding {
+                host: host.trim_end_matches('.').to_ascii_lowercase(),
+                port: *port,
+                path: endpoint.path.clone(),
+                body_rewrite: endpoint.body_rewrite,
+                refused_statuses: endpoint.refused_statuses.clone(),
+            }));
+        }
         bindings.sort();
         bindings.dedup();
         bindings

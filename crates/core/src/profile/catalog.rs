@@ -148,24 +148,14 @@ impl Catalog {
 
     /// The profiles of `workspace`, sorted by id. A profile is followed by those that it hides.
     pub fn list(&self, state: &State, workspace: Option<&Workspace>) -> Vec<CatalogEntry> {
-        let own = workspace
-            .into_iter()
-            .flat_map(|w| state.profiles_in(Scope::Workspace(w.clone())));
-        let mut all: Vec<(ProfileId, u8, CatalogEntry)> = own
-            .map(|c| (c.profile.id.clone(), 0, CatalogEntry::Custom(c.clone())))
-            .chain(
-                state
-                    .profiles_in(Scope::Platform)
-                    .map(|c| (c.profile.id.clone(), 1, CatalogEntry::Custom(c.clone()))),
-            )
-            .chain(
-                self.builtin
-                    .values()
-                    .map(|p| (p.id.clone(), 2, CatalogEntry::Builtin(p.clone()))),
-            )
-            .collect();
-        all.sort_by(|a, b| (&a.0, a.1).cmp(&(&b.0, b.1)));
-        all.into_iter().map(|(_, _, found)| found).collect()
+        let own = workspace.cloned().map(Scope::Workspace);
+        let scopes = own.into_iter().chain([Scope::Platform]);
+        let custom = scopes.flat_map(|scope| state.profiles_in(scope));
+        let mut all: Vec<_> = custom.cloned().map(CatalogEntry::Custom).collect();
+        all.extend(self.builtin().cloned().map(CatalogEntry::Builtin));
+        // The sort is stable, so it keeps the priorities.
+        all.sort_by(|a, b| a.profile().id.cmp(&b.profile().id));
+        all
     }
 }
 

@@ -180,13 +180,6 @@ impl Profile {
             let given = known.and_then(|m| Some((material.get(name)?.as_str(), &m.format)));
             given.or_else(|| self.config_value(settings, name))
         };
-        let fixed = |template: &str, url: &str| {
-            let is_fixed = !url.is_empty()
-                && !template::can_select_host(template, |name| {
-                    value(name).map(|(_, format)| format)
-                });
-            is_fixed.then(|| url.to_owned())
-        };
         let token_url = match &spec.token_url {
             TokenUrl::FromOperator => Ok(request.token_url),
             TokenUrl::None if request.token_url.is_empty() => Ok(String::new()),
@@ -235,19 +228,18 @@ impl Profile {
                 (given, _) => given.to_vec(),
             },
         };
-        let token_template = match &spec.token_url {
-            TokenUrl::Template(template) => Some((template.as_str(), token_url.as_str())),
-            TokenUrl::None | TokenUrl::FromOperator => None,
+        let format = |name: &str| value(name).map(|(_, format)| format);
+        let fixed = |template: &str, url: &str| {
+            let is_fixed = !url.is_empty() && !template::can_select_host(template, format);
+            is_fixed.then(|| url.to_owned())
         };
-        let revoke_template = Some((spec.revoke_url.as_str(), revoke_url.as_str()));
-        let fixed_urls = [
-            token_template,
-            revoke_template.filter(|(t, _)| !t.is_empty()),
-        ]
-        .into_iter()
-        .flatten()
-        .filter_map(|(template, url)| fixed(template, url))
-        .collect();
+        let mut fixed_urls = BTreeSet::new();
+        if let TokenUrl::Template(template) = &spec.token_url {
+            fixed_urls.extend(fixed(template, &token_url));
+        }
+        if !spec.revoke_url.is_empty() {
+            fixed_urls.extend(fixed(&spec.revoke_url, &revoke_url));
+        }
         let millis = |secs: Option<u64>| secs.map(|secs| secs.saturating_mul(1000));
         // With a target audience, the issuer returns an ID token, which has no scopes.
         let is_scoped = !request.scopes.is_empty() || material.contains_key("target_audience");

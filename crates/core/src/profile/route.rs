@@ -8,7 +8,7 @@ use crate::id::CredentialKey;
 use crate::provider::Provider;
 
 /// The upstream of a route, without the credential.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Upstream {
     /// The base URL without a slash at the end.
     pub base_url: String,
@@ -53,9 +53,6 @@ pub enum NoUpstream {
 
 impl Profile {
     /// The upstream of a route to `model` with a provider's settings and the credential `key`.
-    ///
-    /// # Errors
-    /// [`NoUpstream`].
     pub fn upstream(
         &self,
         config: &BTreeMap<String, String>,
