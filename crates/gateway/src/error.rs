@@ -3,6 +3,7 @@
 //! The code says what the caller can do next. The reason is stable, for programs; the message is for
 //! people.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use evermint_core::command::{Kind, Refusal};
@@ -45,6 +46,12 @@ impl Error {
     pub(crate) fn code(&self) -> Code {
         self.reason.code()
     }
+
+    /// Adds a retry delay.
+    pub(crate) fn retry(mut self, after: Duration) -> Self {
+        self.retry_after = Some(after);
+        self
+    }
 }
 
 /// An error without a retry delay.
@@ -57,11 +64,9 @@ pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Error {
     }
 }
 
-fn unavailable(reason: Reason, message: impl Into<String>, retry_after: Duration) -> Error {
-    Error {
-        retry_after: Some(retry_after),
-        ..new(reason, message)
-    }
+/// This replica cannot serve the call, but another one can.
+fn elsewhere(reason: Reason, problem: impl Display) -> Error {
+    new(reason, format!("{problem}; ask another replica")).retry(RETRY_ELSEWHERE)
 }
 
 fn truncated(mut message: String) -> String {
@@ -78,11 +83,8 @@ pub(crate) fn invalid(fields: Vec<FieldError>) -> Error {
     const FIELDS_MAX: usize = 16;
     let more = fields.len().saturating_sub(FIELDS_MAX);
     let listed = fields.into_iter().take(FIELDS_MAX).collect::<Vec<_>>();
-    let mut message = listed
-        .iter()
-        .map(|p| format!("{} {}", p.field, p.problem))
-        .collect::<Vec<_>>()
-        .join("; ");
+    let problems: Vec<_> = listed.iter().map(FieldError::to_string).collect();
+    let mut message = problems.join("; ");
     if more > 0 {
         message.push_str(&format!("; and {more} more"));
     }
@@ -93,6 +95,10 @@ pub(crate) fn invalid(fields: Vec<FieldError>) -> Error {
     }
 }
 
+pub(crate) fn invalid_field(field: &str, problem: &str) -> Error {
+    invalid(vec![FieldError::new(field, problem)])
+}
+
 /// The API has no such method.
 pub(crate) fn unimplemented() -> Error {
     new(
@@ -101,7 +107,6 @@ pub(crate) fn unimplemented() -> Error {
     )
 }
 
-/// The caller did not authenticate.
 pub(crate) fn unauthenticated(message: &'static str) -> Error {
     new(Reason::Unauthenticated, message)
 }
@@ -109,15 +114,6 @@ pub(crate) fn unauthenticated(message: &'static str) -> Error {
 /// The caller may not do this.
 pub(crate) fn denied(message: &'static str) -> Error {
     new(Reason::PermissionDenied, message)
-}
-
-/// The keys of the OpenID provider are unknown and cannot be fetched now.
-pub(crate) fn no_oidc_keys(retry_after: Duration) -> Error {
-    unavailable(
-        Reason::NoOidcKeys,
-        "cannot fetch the keys of the OpenID provider; see this replica's log",
-        retry_after,
-    )
 }
 
 /// The call needs an audit record, which cannot be written.
@@ -128,47 +124,16 @@ pub(crate) fn no_audit_record(problem: &str) -> Error {
     )
 }
 
-/// The credential has no live token, or none that can still be used.
-pub(crate) fn no_live_token(message: String, retry_after: Duration) -> Error {
-    unavailable(Reason::NoLiveToken, message, retry_after)
-}
-
-/// The caller may not read the credential that it names, or there is none.
-pub(crate) fn unknown_token(message: &'static str) -> Error {
-    new(Reason::UnknownCredential, message)
-}
-
-/// The request fits several credentials.
-pub(crate) fn ambiguous_token(message: String) -> Error {
-    new(Reason::AmbiguousCredential, message)
-}
-
-/// The grant of an OAuth request is not supported.
-pub(crate) fn unsupported_grant_type(message: &'static str) -> Error {
-    new(Reason::UnsupportedGrantType, message)
-}
-
-/// The caller exceeded its rate limit.
 pub(crate) fn rate_limited(wait: Duration) -> Error {
-    Error {
-        // Rounded up, so that a caller who waits exactly this long is admitted.
-        retry_after: Some(wait + Duration::from_millis(1)),
-        ..new(
-            Reason::RateLimited,
-            "too many calls; wait before the next one",
-        )
-    }
+    let message = "too many calls; wait before the next one";
+    // Rounded up, so that a caller who waits exactly this long is admitted.
+    new(Reason::RateLimited, message).retry(wait + Duration::from_millis(1))
 }
 
 /// Too many logins from addresses with failed logins are waiting.
 pub(crate) fn too_many_logins() -> Error {
-    Error {
-        retry_after: Some(RETRY_LOGIN),
-        ..new(
-            Reason::TooManyLogins,
-            "too many failed logins from this address; wait before the next one",
-        )
-    }
+    let message = "too many failed logins from this address; wait before the next one";
+    new(Reason::TooManyLogins, message).retry(RETRY_LOGIN)
 }
 
 /// Unfinished requests of unauthenticated callers use up their budget of memory.
@@ -179,15 +144,6 @@ pub(crate) fn too_many_requests() -> Error {
     )
 }
 
-/// A workspace has reached its quota.
-pub(crate) fn workspace_full(what: &'static str, max: usize) -> Error {
-    new(
-        Reason::WorkspaceFull,
-        format!("the workspace may hold {max} {what}; delete some, or have limit_{what} raised"),
-    )
-}
-
-/// The request is too long.
 pub(crate) fn too_large(max: usize) -> Error {
     new(
         Reason::MessageTooLarge,
@@ -195,7 +151,6 @@ pub(crate) fn too_large(max: usize) -> Error {
     )
 }
 
-/// The request did not arrive in time.
 pub(crate) fn too_slow() -> Error {
     new(Reason::RequestTooSlow, "the request did not arrive in time")
 }
@@ -209,7 +164,7 @@ impl From<Refusal> for Error {
     fn from(refusal: Refusal) -> Self {
         let reason = match refusal {
             Refusal::NotBootstrapped => {
-                return unavailable(Reason::NotBootstrapped, refusal.to_string(), RETRY_LEADER);
+                return new(Reason::NotBootstrapped, refusal.to_string()).retry(RETRY_LEADER);
             }
             Refusal::NotFound(_) => Reason::NotFound,
             Refusal::AlreadyExists(_) => Reason::AlreadyExists,
@@ -244,7 +199,7 @@ impl From<ProposeError> for Error {
     fn from(error: ProposeError) -> Self {
         match error {
             ProposeError::Unavailable(_) => {
-                unavailable(Reason::NoLeader, error.to_string(), RETRY_LEADER)
+                new(Reason::NoLeader, error.to_string()).retry(RETRY_LEADER)
             }
             ProposeError::Unknown(_) => new(
                 Reason::OutcomeUnknown,
@@ -265,15 +220,10 @@ impl From<ControlError> for Error {
 
 impl From<Unfit> for Error {
     fn from(unfit: Unfit) -> Self {
-        let reason = match unfit {
-            Unfit::NeverCaughtUp => Reason::NeverCaughtUp,
-            Unfit::CutOff(_) => Reason::CutOff,
-        };
-        unavailable(
-            reason,
-            format!("{unfit}; ask another replica"),
-            RETRY_ELSEWHERE,
-        )
+        match unfit {
+            Unfit::NeverCaughtUp => elsewhere(Reason::NeverCaughtUp, unfit),
+            Unfit::CutOff(_) => elsewhere(Reason::CutOff, unfit),
+        }
     }
 }
 
@@ -289,57 +239,26 @@ pub(crate) fn not_applied_yet(position: Position) -> Error {
 
 /// This replica has not applied the position that the caller needs.
 pub(crate) fn behind(applied: Position, wanted: Position) -> Error {
-    unavailable(
-        Reason::Behind,
-        format!(
-            "this replica has applied position {applied}, not yet {wanted}; ask another replica"
-        ),
-        RETRY_ELSEWHERE,
-    )
+    let problem = format!("this replica has applied position {applied}, not yet {wanted}");
+    elsewhere(Reason::Behind, problem)
 }
 
-/// This replica has not loaded a data key yet.
 pub(crate) fn no_data_key() -> Error {
-    unavailable(
-        Reason::NoDataKey,
-        "this replica has not loaded the data key yet; ask another replica",
-        RETRY_ELSEWHERE,
-    )
+    let problem = "this replica has not loaded the data key yet";
+    elsewhere(Reason::NoDataKey, problem)
 }
 
 /// This replica runs its maximum number of dry runs.
 pub(crate) fn busy() -> Error {
-    unavailable(
-        Reason::Busy,
-        "this replica is busy with other dry runs; ask another replica",
-        RETRY_ELSEWHERE,
-    )
+    elsewhere(Reason::Busy, "this replica is busy with other dry runs")
 }
 
-/// This replica is shutting down.
 pub(crate) fn shutting_down() -> Error {
-    unavailable(
-        Reason::ShuttingDown,
-        "this replica is shutting down; ask another replica",
-        RETRY_ELSEWHERE,
-    )
+    elsewhere(Reason::ShuttingDown, "this replica is shutting down")
 }
 
-/// The issuer refused the material of a new refresh.
-pub(crate) fn material_refused(failure: &Failure) -> Error {
-    not_written(
-        Reason::MaterialRefused,
-        "the issuer refuses the credential",
-        failure,
-    )
-}
-
-/// The code of a user's login gave no refresh token.
-pub(crate) fn login_failed(failure: &Failure) -> Error {
-    not_written(Reason::LoginFailed, "the login did not succeed", failure)
-}
-
-fn not_written(reason: Reason, what: &str, failure: &Failure) -> Error {
+/// A request to the issuer failed before anything was written.
+pub(crate) fn not_written(reason: Reason, what: &str, failure: &Failure) -> Error {
     let Failure { cause, remedy, .. } = failure;
     let mut message = format!("{what}, so nothing was changed: {cause}");
     if !remedy.is_empty() {
@@ -349,23 +268,15 @@ fn not_written(reason: Reason, what: &str, failure: &Failure) -> Error {
 }
 
 /// There is no object of this name.
-pub(crate) fn not_found(kind: Kind, name: impl std::fmt::Display) -> Error {
+pub(crate) fn not_found(kind: Kind, name: impl Display) -> Error {
     new(Reason::NotFound, format!("{kind} {name} not found"))
 }
 
 /// This replica has stored no unread response for the credential.
-pub(crate) fn no_response(credential: impl std::fmt::Display) -> Error {
+pub(crate) fn no_response(credential: impl Display) -> Error {
     new(
         Reason::NotFound,
         format!("this replica has stored no response of the issuer for {credential}"),
-    )
-}
-
-/// Built-in profiles cannot be deleted.
-pub(crate) fn built_in(id: impl std::fmt::Display) -> Error {
-    new(
-        Reason::BuiltIn,
-        format!("profile {id} is built in and cannot be deleted"),
     )
 }
 

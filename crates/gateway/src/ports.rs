@@ -104,9 +104,6 @@ pub trait ClusterControl: Send + Sync + 'static {
 
     /// Removes a replica for the caller `by`: its vote first, then its record. `false` if there
     /// is no such member.
-    ///
-    /// # Errors
-    /// [`ControlError`].
     async fn remove_replica(
         &self,
         by: Option<Origin>,
@@ -114,9 +111,6 @@ pub trait ClusterControl: Send + Sync + 'static {
     ) -> Result<bool, ControlError>;
 
     /// Makes these replicas the voters, for the caller `by`. Without any, the leader chooses them.
-    ///
-    /// # Errors
-    /// [`ControlError`].
     async fn choose_voters(
         &self,
         by: Option<Origin>,
@@ -124,9 +118,6 @@ pub trait ClusterControl: Send + Sync + 'static {
     ) -> Result<(), ControlError>;
 
     /// Starts to replace the cluster's certificate authority, for the caller `by`.
-    ///
-    /// # Errors
-    /// [`ControlError`].
     async fn replace_authority(&self, by: Option<Origin>) -> Result<(), ControlError>;
 
     /// Returns the bytes of a backup of `state`, in pieces.

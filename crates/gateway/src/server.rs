@@ -102,9 +102,6 @@ pub enum ServerError {
 
 /// Serves the API on `listener` until `shutdown`. Running calls then have a few seconds to finish;
 /// watches end at once.
-///
-/// # Errors
-/// [`ServerError`].
 pub fn serve(
     listener: TcpListener,
     ports: Ports,
@@ -122,11 +119,8 @@ async fn run(
     shutdown: CancellationToken,
 ) -> Result<(), ServerError> {
     let bounds = config.bounds;
-    let tls = config
-        .tls
-        .as_ref()
-        .map(|files| follow(files, config.certificates.as_ref()))
-        .transpose()?;
+    let tls = |files| follow(files, config.certificates.as_ref());
+    let tls = config.tls.as_ref().map(tls).transpose()?;
     if let Ok(address) = listener.local_addr() {
         tracing::info!({ names::ADDRESS } = %address, tls = config.tls.is_some(), "serving gRPC and HTTP");
     }
@@ -182,10 +176,10 @@ async fn run(
         tokio::join!(
             async {
                 if let Some(oidc) = oidc {
-                    oidc.follow(shutdown.clone()).await;
+                    oidc.keys.follow(shutdown.clone()).await;
                 }
             },
-            middleware.rates.sweep(shutdown.clone()),
+            shutdown.run_until_cancelled(middleware.rates.sweep()),
             operations.bundles.follow(shutdown.clone()),
             health::report(&replica, &reporter, fit, shutdown.clone()),
             shutdown.run_until_cancelled(middleware.denied_calls.record(&operations)),

@@ -64,23 +64,15 @@ impl RequestValidator {
 
     pub(crate) fn parse<T>(&mut self, field: impl Into<String>, text: &str) -> Option<T>
     where
-        T: FromStr,
-        T::Err: Display,
+        T: FromStr<Err: Display>,
     {
-        match text.parse() {
-            Ok(value) => Some(value),
-            Err(error) => {
-                self.problem(field, error);
-                None
-            }
-        }
+        text.parse().map_err(|e| self.problem(field, e)).ok()
     }
 
     /// Parses a field that may be empty.
     pub(crate) fn optional<T>(&mut self, field: &str, text: &str) -> Option<Option<T>>
     where
-        T: FromStr,
-        T::Err: Display,
+        T: FromStr<Err: Display>,
     {
         if text.is_empty() {
             return Some(None);
@@ -96,15 +88,22 @@ impl RequestValidator {
         self.parse("workspace", text)
     }
 
-    /// Parses the workspace of a list; `None` means all workspaces.
-    pub(crate) fn workspace_or_all(&mut self, text: &str, all: bool) -> Option<Option<Workspace>> {
-        if !all {
-            return self.workspace(text).map(Some);
+    /// Parses a list of at most `max` entries.
+    pub(crate) fn list<T: FromStr<Err: Display>>(
+        &mut self,
+        field: &str,
+        texts: &[String],
+        max: usize,
+    ) -> Vec<T> {
+        self.count(field, texts.len(), max);
+        let parse = |(i, text): (usize, &String)| self.parse(format!("{field}[{i}]"), text);
+        texts.iter().enumerate().filter_map(parse).collect()
+    }
+
+    pub(crate) fn at_most(&mut self, field: &str, value: u64, max: u64) {
+        if value > max {
+            self.problem(field, format_args!("must be at most {max}"));
         }
-        if !text.is_empty() {
-            self.problem("workspace", "must be empty with all_workspaces");
-        }
-        Some(None)
     }
 
     /// Checks that `count` is at most `max`.
@@ -145,13 +144,9 @@ impl RequestValidator {
     }
 
     /// Parses names of credentials.
-    pub(crate) fn keys<'a>(
-        &mut self,
-        field: &str,
-        keys: impl Iterator<Item = &'a String>,
-    ) -> BTreeSet<CredentialKey> {
-        keys.filter_map(|key| self.parse(entry(field, key), key))
-            .collect()
+    pub(crate) fn keys(&mut self, field: &str, keys: &[String]) -> BTreeSet<CredentialKey> {
+        let parse = |key: &String| self.parse(entry(field, key), key);
+        keys.iter().filter_map(parse).collect()
     }
 
     /// Checks a secret: 1 to 8192 bytes without NUL, which environment variables cannot contain.

@@ -80,19 +80,13 @@ impl Caller {
     /// # Errors
     /// `UNAUTHENTICATED`.
     pub(crate) fn check(&self, view: &dyn StateView) -> Result<Option<Duration>, Error> {
-        match self {
+        let left = match self {
             Self::Sandbox(claims) => {
                 let (state, now) = (view.state(), view.now());
                 claims.check(&state, now)?;
-                Ok(Some(claims.remaining(&state, now)))
+                Some(claims.remaining(&state, now))
             }
-            Self::Operator(operator) => {
-                let left = operator.expires_at.map(|end| end.since(view.wall()));
-                match left {
-                    Some(Duration::ZERO) => Err(TokenError::Expired.into()),
-                    left => Ok(left),
-                }
-            }
+            Self::Operator(operator) => operator.expires_at.map(|end| end.since(view.wall())),
             Self::Client(client) => {
                 let (state, now) = (view.state(), view.now());
                 let current = state.clients.get(&client.id);
@@ -100,12 +94,13 @@ impl Caller {
                 if current.is_none_or(|c| c.config.login != client.config.login) {
                     return Err(TokenError::Revoked.into());
                 }
-                match client.config.expires_at.map(|end| end.since(now)) {
-                    Some(Duration::ZERO) => Err(TokenError::Expired.into()),
-                    left => Ok(left),
-                }
+                client.config.expires_at.map(|end| end.since(now))
             }
-            Self::Anyone => Ok(None),
+            Self::Anyone => None,
+        };
+        match left {
+            Some(Duration::ZERO) => Err(TokenError::Expired.into()),
+            left => Ok(left),
         }
     }
 }
@@ -127,16 +122,11 @@ pub(crate) struct Permit(Call);
 impl Permit {
     /// The caller, for the audit trail.
     pub(crate) fn origin(&self) -> Origin {
-        self.0.origin()
+        origin(Some(&self.0.caller), self.0.from, self.0.replica)
     }
 }
 
 impl Call {
-    /// The caller, for the audit trail.
-    pub(crate) fn origin(&self) -> Origin {
-        origin(Some(&self.caller), self.from, self.replica)
-    }
-
     /// Checks that the caller is an operator with `role` on `target`.
     ///
     /// # Errors
@@ -193,17 +183,12 @@ pub(crate) fn client_denied() -> Error {
 /// The audit entry of a caller; `None` if it did not authenticate.
 pub(crate) fn origin(caller: Option<&Caller>, from: Option<IpAddr>, replica: ReplicaId) -> Origin {
     let mut who = caller.map_or_else(|| "unknown".to_owned(), ToString::to_string);
-    truncate(&mut who);
+    who.truncate(who.floor_char_boundary(TEXT_MAX));
     Origin {
         who,
         from: from.map(|ip| ip.to_string()).unwrap_or_default(),
         replica,
     }
-}
-
-/// Shortens a text to the length that the audit trail accepts.
-fn truncate(text: &mut String) {
-    text.truncate(text.floor_char_boundary(TEXT_MAX));
 }
 
 pub(crate) fn role_missing(role: Role, target: &RoleTarget) -> Error {

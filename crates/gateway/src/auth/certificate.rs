@@ -1,8 +1,8 @@
 //! Operators that authenticate by client certificate. TLS has verified the chain.
 
-use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_core::admission::sha256;
 use evermint_core::time::UnixMs;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -17,9 +17,7 @@ pub(crate) struct Thumbprint([u8; 32]);
 
 impl Thumbprint {
     pub(crate) fn of(der: &[u8]) -> Self {
-        let mut bytes = [0; 32];
-        bytes.copy_from_slice(digest(&SHA256, der).as_ref());
-        Self(bytes)
+        Self(sha256(der))
     }
 
     pub(super) fn parse(text: &str) -> Option<Self> {
@@ -53,29 +51,21 @@ pub(crate) fn read(der: &[u8]) -> Option<(Vec<String>, UnixMs)> {
     }
     let mut names = Vec::new();
     if let Some(alternative) = certificate.subject_alternative_name().ok()? {
-        names.extend(
-            alternative
-                .value
-                .general_names
-                .iter()
-                .filter_map(|name| match name {
-                    GeneralName::URI(uri) => Some(format!("uri:{uri}")),
-                    GeneralName::DNSName(name) => Some(format!("dns:{name}")),
-                    GeneralName::RFC822Name(address) => Some(format!("email:{address}")),
-                    _ => None,
-                }),
-        );
+        for name in &alternative.value.general_names {
+            match name {
+                GeneralName::URI(uri) => names.push(format!("uri:{uri}")),
+                GeneralName::DNSName(name) => names.push(format!("dns:{name}")),
+                GeneralName::RFC822Name(address) => names.push(format!("email:{address}")),
+                _ => {}
+            }
+        }
     }
     let subject = certificate.subject();
-    let told = |kind: &str, value: &str| format!("{kind}:{value}");
-    for attribute in subject.iter_common_name() {
-        names.push(told("cn", attribute.as_str().ok()?));
-    }
-    for attribute in subject.iter_organizational_unit() {
-        names.push(told("ou", attribute.as_str().ok()?));
-    }
-    for attribute in subject.iter_organization() {
-        names.push(told("o", attribute.as_str().ok()?));
+    let common_names = subject.iter_common_name().map(|a| ("cn", a));
+    let units = subject.iter_organizational_unit().map(|a| ("ou", a));
+    let organizations = subject.iter_organization().map(|a| ("o", a));
+    for (kind, attribute) in common_names.chain(units).chain(organizations) {
+        names.push(format!("{kind}:{}", attribute.as_str().ok()?));
     }
     let end = certificate.validity().not_after.timestamp();
     // notAfter is inclusive (RFC 5280 §4.1.2.5).

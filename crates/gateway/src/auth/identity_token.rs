@@ -16,6 +16,7 @@ use crate::auth::jwks::{Keys, NoKey, PublicKey, RETRY_AFTER, is_allowed};
 use crate::auth::sandbox_token::TokenError;
 use crate::error::{self, Error};
 use crate::ports::Web;
+use crate::reason::Reason;
 
 /// Longest token in bytes; longer ones are not parsed.
 const LENGTH_MAX: usize = 16 * 1024;
@@ -59,19 +60,8 @@ impl VerifiedClaims {
     }
 }
 
-/// An issuer of tokens, and its keys.
-pub(crate) struct IdentityIssuer {
-    pub(crate) keys: Keys,
-}
-
-impl IdentityIssuer {
-    pub(crate) fn new(web: Arc<dyn Web>, issuer: String, keys_ttl: Duration) -> Self {
-        Self {
-            keys: Keys::new(web, issuer, keys_ttl),
-        }
-    }
-
-    /// Verifies a token of this issuer.
+impl Keys {
+    /// Verifies a token of the issuer of these keys.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `UNAVAILABLE` if the signing key is unknown and cannot be fetched.
@@ -90,9 +80,13 @@ impl IdentityIssuer {
         if !is_allowed(header.alg) {
             return Err(invalid());
         }
-        let key = self.keys.find(&kid).await.map_err(|no_key| match no_key {
+        let key = self.find(&kid).await.map_err(|no_key| match no_key {
             NoKey::Unknown => invalid(),
-            NoKey::Unreachable => error::no_oidc_keys(RETRY_AFTER),
+            NoKey::Unreachable => {
+                let message =
+                    "cannot fetch the keys of the OpenID provider; see this replica's log";
+                error::new(Reason::NoOidcKeys, message).retry(RETRY_AFTER)
+            }
         })?;
         verify(token, header.alg, &key, expected, now)
     }
@@ -101,7 +95,7 @@ impl IdentityIssuer {
 /// The issuers of the identity tokens of workloads. Clients name them.
 pub(crate) struct Issuers {
     web: Arc<dyn Web>,
-    known: Mutex<BTreeMap<String, Arc<IdentityIssuer>>>,
+    known: Mutex<BTreeMap<String, Arc<Keys>>>,
 }
 
 impl Issuers {
@@ -112,26 +106,11 @@ impl Issuers {
         }
     }
 
-    /// Verifies a token of any issuer that a client names.
-    ///
-    /// # Errors
-    /// See [`IdentityIssuer::verify`].
-    pub(crate) async fn verify(
-        &self,
-        token: &[u8],
-        expected: &Expected,
-        now: UnixMs,
-    ) -> Result<VerifiedClaims, Error> {
-        let issuer = self.issuer(&expected.issuer);
-        issuer.keys.renew().await;
-        issuer.verify(token, expected, now).await
-    }
-
     /// Verifies the identity token of a workload. Returns the `candidates` that accept it, which are clients or sandboxes,
     /// and its expiry.
     ///
     /// # Errors
-    /// See [`IdentityIssuer::verify`]; also if no candidate accepts tokens of the issuer.
+    /// See [`Keys::verify`]; also if no candidate accepts tokens of the issuer.
     pub(crate) async fn accepting<T>(
         &self,
         token: &[u8],
@@ -149,7 +128,9 @@ impl Issuers {
             audiences: candidates.iter().map(|c| c.0.audience.clone()).collect(),
             leeway: LEEWAY,
         };
-        let claims = self.verify(token, &expected, now).await?;
+        let keys = self.keys(&expected.issuer);
+        keys.renew().await;
+        let claims = keys.verify(token, &expected, now).await?;
         let given = claims.values("aud", false);
         let has = |(claim, pattern): (&String, &String)| {
             let values = claims.values(claim, false);
@@ -162,16 +143,13 @@ impl Issuers {
         Ok((accepting, claims.expires_at))
     }
 
-    fn issuer(&self, name: &str) -> Arc<IdentityIssuer> {
+    fn keys(&self, name: &str) -> Arc<Keys> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= ISSUERS_MAX && !known.contains_key(name) {
             known.clear();
         }
-        let issuer = known.entry(name.to_owned()).or_insert_with(|| {
-            let web = Arc::clone(&self.web);
-            Arc::new(IdentityIssuer::new(web, name.to_owned(), KEYS_TTL))
-        });
-        Arc::clone(issuer)
+        let new = || Arc::new(Keys::new(Arc::clone(&self.web), name.to_owned(), KEYS_TTL));
+        Arc::clone(known.entry(name.to_owned()).or_insert_with(new))
     }
 }
 

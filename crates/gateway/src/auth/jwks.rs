@@ -46,7 +46,6 @@ pub(crate) struct PublicKey {
     pub(crate) key: DecodingKey,
     /// The only algorithm of the key, if it declares one.
     algorithm: Option<Algorithm>,
-    family: AlgorithmFamily,
 }
 
 impl PublicKey {
@@ -55,16 +54,11 @@ impl PublicKey {
             return None;
         }
         let key = DecodingKey::from_jwk(jwk).ok()?;
-        let family = key.family();
         let algorithm = match jwk.common.key_algorithm {
             Some(algorithm) => Some(algorithm.to_string().parse().ok()?),
             None => None,
         };
-        (family != AlgorithmFamily::Hmac).then_some(Self {
-            key,
-            algorithm,
-            family,
-        })
+        (key.family() != AlgorithmFamily::Hmac).then_some(Self { key, algorithm })
     }
 
     /// Reads a public key in PEM; `None` if it is something else, such as a private key.
@@ -78,7 +72,6 @@ impl PublicKey {
             .or_else(|_| DecodingKey::from_rsa_pem(pem))
             .ok()?;
         Some(Self {
-            family: key.family(),
             key,
             algorithm: None,
         })
@@ -87,7 +80,7 @@ impl PublicKey {
     /// Whether the key can verify this algorithm.
     pub(crate) fn is_for(&self, algorithm: Algorithm) -> bool {
         is_allowed(algorithm)
-            && self.family.algorithms().contains(&algorithm)
+            && self.key.family().algorithms().contains(&algorithm)
             && self.algorithm.is_none_or(|only| only == algorithm)
     }
 }
@@ -157,14 +150,10 @@ impl Keys {
     /// Fetches the keys regularly, so that calls do not wait for them.
     pub(crate) async fn follow(&self, stop: CancellationToken) {
         loop {
-            let answered = self
-                .refresh(&mut *self.last_fetch.lock().await)
-                .await
-                .answered;
-            let delay = if answered {
-                self.ttl
-            } else {
-                RETRY_AFTER.min(self.ttl)
+            let fetch = self.refresh(&mut *self.last_fetch.lock().await).await;
+            let delay = match fetch.answered {
+                true => self.ttl,
+                false => RETRY_AFTER.min(self.ttl),
             };
             tokio::select! {
                 () = stop.cancelled() => return,

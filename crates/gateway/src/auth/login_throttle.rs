@@ -6,11 +6,10 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Mutex as Turn;
+use tokio::sync::{Mutex as Turn, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::limits::bounds::Bounds;
@@ -29,8 +28,8 @@ const DELAY: Duration = Duration::from_millis(10);
 /// The failures that one replica has seen.
 pub(crate) struct LoginThrottle {
     failures: Mutex<Failures>,
-    /// Number of waiting refusals.
-    waiting: AtomicUsize,
+    /// One permit for each refusal that may wait.
+    waiting: Semaphore,
     line: Turn<()>,
 }
 
@@ -47,7 +46,7 @@ impl LoginThrottle {
                 burst: bounds.failed_logins_burst,
                 free_at: HashMap::new(),
             }),
-            waiting: AtomicUsize::new(0),
+            waiting: Semaphore::new(LINE_MAX),
             line: Turn::new(()),
         }
     }
@@ -59,7 +58,7 @@ impl LoginThrottle {
     pub(crate) async fn failed(&self, address: IpAddr) -> Result<(), TooMany> {
         let now = Instant::now();
         let (before, after) = {
-            let mut failures = self.failures();
+            let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
             let before = failures.are_many(address, now);
             failures.add(address, now);
             (before, failures.are_many(address, now))
@@ -68,36 +67,12 @@ impl LoginThrottle {
             tracing::warn!(%address, "many failed logins; their refusals are delayed");
         }
         if before {
-            let _place = DelaySlot::take(&self.waiting)?;
+            let _place = self.waiting.try_acquire().map_err(|_| TooMany)?;
             let turn = timeout(WAIT_MAX, self.line.lock()).await;
             let _turn = turn.map_err(|_| TooMany)?;
             sleep(DELAY).await;
         }
         Ok(())
-    }
-
-    fn failures(&self) -> std::sync::MutexGuard<'_, Failures> {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// The slot of a waiting refusal, released when it is dropped.
-struct DelaySlot<'a>(&'a AtomicUsize);
-
-impl<'a> DelaySlot<'a> {
-    fn take(waiting: &'a AtomicUsize) -> Result<Self, TooMany> {
-        let place = Self(waiting);
-        match waiting.fetch_add(1, Ordering::Relaxed) < LINE_MAX {
-            true => Ok(place),
-            // The slot is dropped here.
-            false => Err(TooMany),
-        }
-    }
-}
-
-impl Drop for DelaySlot<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

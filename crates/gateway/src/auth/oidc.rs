@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::time::UnixMs;
-use tokio_util::sync::CancellationToken;
 
 use crate::auth::caller::{AuthMethod, Operator};
-use crate::auth::identity_token::{Expected, IdentityIssuer, VerifiedClaims};
+use crate::auth::identity_token::{Expected, VerifiedClaims};
+use crate::auth::jwks::Keys;
 use crate::auth::roles::{RoleRule, Roles};
 use crate::error::{self, Error};
 use crate::ports::Web;
@@ -34,14 +34,14 @@ pub struct Oidc {
 /// Verifies tokens of operators.
 pub(crate) struct OidcVerifier {
     oidc: Oidc,
-    issuer: IdentityIssuer,
+    pub(crate) keys: Keys,
     expected: Expected,
 }
 
 impl OidcVerifier {
     pub(crate) fn new(oidc: Oidc, web: Arc<dyn Web>) -> Self {
         Self {
-            issuer: IdentityIssuer::new(web, oidc.issuer.clone(), oidc.keys_ttl),
+            keys: Keys::new(web, oidc.issuer.clone(), oidc.keys_ttl),
             expected: Expected {
                 issuer: oidc.issuer.clone(),
                 audiences: vec![oidc.audience.clone()],
@@ -51,17 +51,12 @@ impl OidcVerifier {
         }
     }
 
-    /// Fetches the provider's keys regularly until `stop`.
-    pub(crate) async fn follow(&self, stop: CancellationToken) {
-        self.issuer.keys.follow(stop).await;
-    }
-
     /// Verifies `token` and returns its operator.
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `UNAVAILABLE` if the signing key is unknown and cannot be fetched.
     pub(crate) async fn operator(&self, token: &[u8], now: UnixMs) -> Result<Operator, Error> {
-        let claims = self.issuer.verify(token, &self.expected, now).await?;
+        let claims = self.keys.verify(token, &self.expected, now).await?;
         let scopes = self.oidc.scopes_claim.as_ref();
         Ok(Operator {
             scopes: scopes.map(|path| claims.values(path, true).into_iter().collect()),
@@ -85,7 +80,7 @@ impl OidcVerifier {
             audiences: vec![client_id.to_owned()],
             ..self.expected.clone()
         };
-        let claims = self.issuer.verify(id_token, &expected, now).await?;
+        let claims = self.keys.verify(id_token, &expected, now).await?;
         if claims.values("nonce", false) != [nonce] {
             return Err(error::unauthenticated("the token belongs to another login"));
         }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use evermint_core::client::matches;
 use evermint_core::id::Workspace;
 use evermint_core::profile::Scope;
 use serde::{Deserialize, Serialize};
@@ -82,22 +83,14 @@ impl Roles {
 
     /// Whether these roles include `role` on `target`.
     pub(crate) fn hold(&self, role: Role, target: &RoleTarget) -> bool {
-        let everywhere = self.everywhere.unwrap_or(Role::Known);
-        let held = match target {
-            RoleTarget::Anywhere => self
-                .workspaces
-                .values()
-                .copied()
-                .fold(everywhere, Role::max),
-            RoleTarget::Everywhere => everywhere,
-            RoleTarget::Platform => return everywhere == Role::Admin,
-            RoleTarget::In(workspace) => self
-                .workspaces
-                .get(workspace)
-                .copied()
-                .map_or(everywhere, |role| role.max(everywhere)),
+        let in_workspace = match target {
+            RoleTarget::Anywhere => self.workspaces.values().max(),
+            RoleTarget::Everywhere => None,
+            RoleTarget::Platform => return self.everywhere == Some(Role::Admin),
+            RoleTarget::In(workspace) => self.workspaces.get(workspace),
         };
-        held >= role
+        let held = self.everywhere.max(in_workspace.copied());
+        held.unwrap_or(Role::Known) >= role
     }
 }
 
@@ -119,18 +112,12 @@ pub struct RoleRule {
 )]
 pub struct NotARule(String);
 
-impl RoleRule {
-    fn matches(&self, value: &str) -> bool {
-        evermint_core::client::matches(&self.value, value)
-    }
-}
-
 impl Roles {
     /// The roles that the rules grant for these values.
     pub(crate) fn granted(rules: &[RoleRule], values: &[String]) -> Self {
         let mut roles = Self::default();
         for rule in rules {
-            if values.iter().any(|value| rule.matches(value)) {
+            if values.iter().any(|value| matches(&rule.value, value)) {
                 roles.add(rule.role, rule.workspace.clone());
             }
         }
@@ -146,20 +133,15 @@ impl FromStr for RoleRule {
         // Values may contain '=', for example distinguished names.
         let (value, right) = text.rsplit_once('=').ok_or_else(wrong)?;
         let (role, workspace) = match right.split_once('@') {
-            None if right == "admin" => (Role::Admin, None),
-            Some((role, workspace)) => {
-                let role = match role {
-                    "reader" => Role::Reader,
-                    "maintainer" => Role::Maintainer,
-                    "editor" => Role::Editor,
-                    _ => return Err(wrong()),
-                };
-                match workspace {
-                    "*" => (role, None),
-                    name => (role, Some(name.parse().map_err(|_| wrong())?)),
-                }
-            }
-            None => return Err(wrong()),
+            None if right == "admin" => (Role::Admin, "*"),
+            Some(("reader", workspace)) => (Role::Reader, workspace),
+            Some(("maintainer", workspace)) => (Role::Maintainer, workspace),
+            Some(("editor", workspace)) => (Role::Editor, workspace),
+            _ => return Err(wrong()),
+        };
+        let workspace = match workspace {
+            "*" => None,
+            name => Some(name.parse().map_err(|_| wrong())?),
         };
         // A rule that matches every authenticated operator is most likely a mistake.
         if value.is_empty() || value == "*" {

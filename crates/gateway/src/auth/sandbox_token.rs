@@ -117,9 +117,6 @@ impl SandboxClaims {
     }
 
     /// Checks that the token has not expired and was not revoked. `now` is the cluster clock.
-    ///
-    /// # Errors
-    /// [`TokenError`].
     pub(crate) fn check(&self, state: &State, now: UnixMs) -> Result<(), TokenError> {
         if self.remaining(state, now).is_zero() {
             return Err(TokenError::Expired);
@@ -149,7 +146,6 @@ impl SandboxClaims {
 /// Why a token or a certificate is not valid any more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TokenError {
-    /// It has expired.
     #[error("the token has expired")]
     Expired,
     /// An operator revoked it.
@@ -226,21 +222,19 @@ pub(crate) fn is_jwt(token: &[u8]) -> bool {
 
 /// Whether `token` names a signing key that this replica does not know.
 pub(crate) fn has_unknown_key(state: &State, token: &[u8]) -> bool {
+    key_of(token).is_some_and(|key| !state.signing_keys.contains_key(&key))
+}
+
+fn key_of(token: &[u8]) -> Option<SigningKeyId> {
     if token.len() > LENGTH_MAX {
-        return false;
+        return None;
     }
-    let header = jsonwebtoken::decode_header(token).ok();
-    let key = header.and_then(|header| header.kid?.parse::<SigningKeyId>().ok());
-    key.is_some_and(|key| !state.signing_keys.contains_key(&key))
+    jsonwebtoken::decode_header(token).ok()?.kid?.parse().ok()
 }
 
 /// Verifies signature and form of `token`. Expiry and revocation are for [`SandboxClaims::check`].
 pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
-    if token.len() > LENGTH_MAX {
-        return None;
-    }
-    let kid = jsonwebtoken::decode_header(token).ok()?.kid?;
-    let id = kid.parse::<SigningKeyId>().ok()?;
+    let id = key_of(token)?;
     let key = state.signing_keys.get(&id)?;
     let key = DecodingKey::from_ed_der(&key.public);
 

@@ -10,7 +10,6 @@ use evermint_core::bundle::{Inputs, RouteInput};
 use evermint_core::credential::{Credential, Verdict};
 use evermint_core::environment::{self, Environment, Problem, environment};
 use evermint_core::id::{CredentialId, Position};
-use evermint_core::profile::Auth;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::route::{NoUpstream, Upstream};
 use evermint_core::time::UnixMs;
@@ -81,21 +80,19 @@ impl Fingerprint {
 
 fn gap(credential: &Credential, now: UnixMs) -> Option<Gap> {
     let verdict = credential.verdict(now);
-    match &credential.value {
-        None => Some(Gap {
-            verdict,
-            cause: "there is no value yet",
-        }),
-        Some(value) if value.is_expired(now) && !planted(Bug::NoExpiry) => Some(Gap {
+    let (verdict, cause) = match &credential.value {
+        None => (verdict, "there is no value yet"),
+        Some(value) if value.is_expired(now) && !planted(Bug::NoExpiry) => {
             // An expired value takes precedence over temporary problems.
-            verdict: match verdict {
+            let verdict = match verdict {
                 Verdict::Misconfigured | Verdict::NeedsReauthorization => verdict,
                 _ => Verdict::Expired,
-            },
-            cause: "the value has expired",
-        }),
-        Some(_) => None,
-    }
+            };
+            (verdict, "the value has expired")
+        }
+        Some(_) => return None,
+    };
+    Some(Gap { verdict, cause })
 }
 
 /// The decrypted outputs of a credential, or the reason why there are none.
@@ -204,13 +201,10 @@ fn assemble(
     let token = |credential: &Credential, fills: &dyn Fn(&str) -> bool| match value(credential) {
         Ok(mut values) => {
             values.retain(|key, _| fills(key));
+            let end = credential.value.as_ref().and_then(|v| v.expires_at);
             let token = v1::Token {
                 values,
-                expires_at_ms: credential
-                    .value
-                    .as_ref()
-                    .and_then(|v| v.expires_at)
-                    .map(|end| end.0),
+                expires_at_ms: end.map(|end| end.0),
                 generation: credential.generation.0,
             };
             (Some(token), None)
@@ -231,7 +225,7 @@ fn assemble(
             });
             nowhere(input)
         });
-        let key = |id: &CredentialId| id.key.to_string();
+        let key = input.credential.as_ref().map(|c| c.id.key.to_string());
         v1::ResolvedRoute {
             name: input.route.name.to_string(),
             provider: input.provider.name.to_string(),
@@ -239,11 +233,7 @@ fn assemble(
             config: input.provider.config.clone(),
             model: upstream.model,
             timeout_secs: input.route.timeout_secs,
-            credential_key: input
-                .credential
-                .as_ref()
-                .map(|c| key(&c.id))
-                .unwrap_or_default(),
+            credential_key: key.unwrap_or_default(),
             token,
             unavailable,
             base_url: upstream.base_url,
@@ -272,13 +262,11 @@ fn assemble(
     });
     v1::Bundle {
         sandbox: inputs.sandbox.id.to_string(),
-        generation: 0,
-        revision: String::new(),
         routes,
         credentials: credentials.collect(),
         plain: environment.plain.iter().map(encode::plain).collect(),
-        environment_revision: 0,
         problems: problems.iter().map(encode::problem).collect(),
+        ..Default::default()
     }
 }
 
@@ -302,14 +290,8 @@ fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstrea
 /// An upstream without an address.
 fn nowhere(input: &RouteInput) -> Upstream {
     Upstream {
-        base_url: String::new(),
-        protocols: Vec::new(),
-        auth: Auth::Unspecified,
-        headers: BTreeMap::new(),
-        passthrough_headers: Vec::new(),
         model: input.route.model.clone(),
-        model_in_path: false,
-        request_path: None,
+        ..Upstream::default()
     }
 }
 
@@ -328,28 +310,16 @@ fn unavailable(gap: &Gap) -> v1::Unavailable {
 
 /// When the values of a bundle expire, once for each credential.
 fn ends(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
-    let of_routes = bundle
-        .routes
-        .iter()
-        .map(|r| (&r.provider, &r.credential_key, &r.token));
-    let of_providers = bundle
-        .credentials
-        .iter()
-        .map(|c| (&c.provider, &c.key, &c.token));
-    let ends: BTreeMap<(&str, &str), u64> = of_routes
+    let (routes, credentials) = (bundle.routes.iter(), bundle.credentials.iter());
+    let of_routes = routes.map(|r| ((&r.provider, &r.credential_key), &r.token));
+    let of_providers = credentials.map(|c| ((&c.provider, &c.key), &c.token));
+    let ends: BTreeMap<_, _> = of_routes
         .chain(of_providers)
-        .filter_map(|(provider, key, token)| {
-            let end = token.as_ref()?.expires_at_ms?;
-            Some(((provider.as_str(), key.as_str()), end))
-        })
+        .filter_map(|(name, token)| Some((name, token.as_ref()?.expires_at_ms?)))
         .collect();
-    ends.into_iter()
-        .map(|((provider, key), end)| {
-            let credential = v1::CredentialRef {
-                provider: provider.to_owned(),
-                key: key.to_owned(),
-            };
-            (credential, UnixMs(end))
-        })
-        .collect()
+    let ends = ends.into_iter().map(|((provider, key), end)| {
+        let (provider, key) = (provider.clone(), key.clone());
+        (v1::CredentialRef { provider, key }, UnixMs(end))
+    });
+    ends.collect()
 }

@@ -6,7 +6,7 @@
 //! changes and at expiry, and removes outdated bundles that nobody watches.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
 use evermint_core::bundle::{self, Affected, Inputs};
@@ -115,8 +115,7 @@ impl BundleCache {
 
     /// The current bundle; `None` if there is no such sandbox.
     pub(crate) fn current(&self, id: SandboxId) -> Option<Arc<EncodedBundle>> {
-        let known = self.entry(id);
-        match known {
+        match self.entry(id) {
             Some(entry) => self.refresh(&entry),
             None => Some(self.keep(id)?.0),
         }
@@ -158,7 +157,7 @@ impl BundleCache {
             tokio::select! {
                 () = shutdown.cancelled() => return,
                 () = self.kept.notified() => {}
-                () = sleep(wait) => self.expire().await,
+                () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => self.expire().await,
                 batch = changes.next() => match batch {
                     Some(batch) => self.look_at(batch).await,
                     None => return,
@@ -193,7 +192,7 @@ impl BundleCache {
                 self.entries_of(due)
             }
             None => {
-                let mut all = self.kept_entries();
+                let mut all: Vec<_> = self.entries().values().cloned().collect();
                 all.retain(|entry| everything || affected.concerns(&entry.lock().inputs));
                 all
             }
@@ -301,18 +300,16 @@ impl BundleCache {
         Some((ready, kept))
     }
 
-    fn entry(&self, id: SandboxId) -> Option<Arc<CacheEntry>> {
-        let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
-        entries.get(&id).cloned()
+    fn entries(&self) -> RwLockReadGuard<'_, BTreeMap<SandboxId, Arc<CacheEntry>>> {
+        self.entries.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn kept_entries(&self) -> Vec<Arc<CacheEntry>> {
-        let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
-        entries.values().cloned().collect()
+    fn entry(&self, id: SandboxId) -> Option<Arc<CacheEntry>> {
+        self.entries().get(&id).cloned()
     }
 
     fn entries_of(&self, ids: impl IntoIterator<Item = SandboxId>) -> Vec<Arc<CacheEntry>> {
-        let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries();
         let known = ids.into_iter().filter_map(|id| entries.get(&id));
         known.cloned().collect()
     }
@@ -323,7 +320,7 @@ impl BundleCache {
 
     /// Updates the index, unless the entry was removed from the cache.
     fn update_index(&self, entry: &Arc<CacheEntry>, made: &Made) {
-        let entries = self.entries.read().unwrap_or_else(PoisonError::into_inner);
+        let entries = self.entries();
         let kept = entries.get(&entry.id);
         if kept.is_some_and(|kept| Arc::ptr_eq(kept, entry)) {
             self.index().set(entry.id, made.attributes());
@@ -349,13 +346,5 @@ impl BundleCache {
 impl CacheEntry {
     fn lock(&self) -> MutexGuard<'_, Made> {
         self.made.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Sleeps for `wait`; without one, forever.
-async fn sleep(wait: Option<Duration>) {
-    match wait {
-        Some(wait) => tokio::time::sleep(wait).await,
-        None => std::future::pending().await,
     }
 }

@@ -37,24 +37,18 @@ impl ReadIndexBarrier {
     /// # Errors
     /// [`ProposeError`] if the leader does not answer.
     pub(crate) async fn position(self: &Arc<Self>) -> Result<Position, ProposeError> {
-        self.question().await
-    }
-
-    fn question(self: &Arc<Self>) -> Question {
-        let mut next = self.next();
-        if let Some(question) = &*next {
-            return question.clone();
-        }
-        let barrier = Arc::clone(self);
-        let question = async move {
-            let _turn = barrier.in_flight.lock().await;
-            // Reads that begin from now on need the next request.
-            barrier.next().take();
-            barrier.view.read_index().await
+        let new = || {
+            let barrier = Arc::clone(self);
+            let question = async move {
+                let _turn = barrier.in_flight.lock().await;
+                // Reads that begin from now on need the next request.
+                barrier.next().take();
+                barrier.view.read_index().await
+            };
+            question.boxed().shared()
         };
-        let question = question.boxed().shared();
-        *next = Some(question.clone());
-        question
+        let question = self.next().get_or_insert_with(new).clone();
+        question.await
     }
 
     fn next(&self) -> std::sync::MutexGuard<'_, Option<Question>> {

@@ -3,86 +3,63 @@
 
 use std::sync::Arc;
 
-use evermint_core::command::{
-    Command, ConfigureRefresh, CreateProvider, CreateSandbox, ImportProfiles, SetRoute,
-    UpdateProvider,
-};
+use evermint_core::command::Command;
 use evermint_core::id::Workspace;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
+use crate::reason::Reason;
 
 /// Checks that the workspace has room for the objects that a command adds.
 ///
 /// # Errors
 /// `RESOURCE_EXHAUSTED`.
 pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result<(), Error> {
+    let credentials_fit = |workspace: &Workspace, new: usize| {
+        let all = state.credentials.len();
+        let count = || of(state, workspace).map(|p| p.credentials.len()).sum();
+        room("credentials", new, bounds.credentials, all, count)
+    };
     match command {
-        Command::CreateProvider(CreateProvider {
-            workspace,
-            credentials,
-            refreshes,
-            ..
-        }) => {
-            room(
-                "providers",
-                1,
-                bounds.providers,
-                state.providers.len(),
-                || of(state, workspace).count(),
-            )?;
-            let new = credentials.len() + refreshes.len();
-            credentials_fit(bounds, state, workspace, new)
+        Command::CreateProvider(c) => {
+            let all = state.providers.len();
+            let count = || of(state, &c.workspace).count();
+            room("providers", 1, bounds.providers, all, count)?;
+            credentials_fit(&c.workspace, c.credentials.len() + c.refreshes.len())
         }
-        Command::UpdateProvider(UpdateProvider {
-            id, credentials, ..
-        }) => {
-            let Some(provider) = state.providers.get(id) else {
+        Command::UpdateProvider(c) => {
+            let Some(provider) = state.providers.get(&c.id) else {
                 return Ok(());
             };
-            let new = credentials
-                .iter()
-                .filter(|(key, value)| value.is_some() && !provider.credentials.contains(key));
-            credentials_fit(bounds, state, &provider.workspace, new.count())
+            let set = c.credentials.iter().filter(|(_, value)| value.is_some());
+            let new = set.filter(|(key, _)| !provider.credentials.contains(key));
+            credentials_fit(&provider.workspace, new.count())
         }
-        Command::ConfigureRefresh(ConfigureRefresh { credential, .. }) => {
-            match state.providers.get(&credential.provider) {
-                Some(provider) if !provider.credentials.contains(&credential.key) => {
-                    credentials_fit(bounds, state, &provider.workspace, 1)
-                }
-                Some(_) | None => Ok(()),
+        Command::ConfigureRefresh(c) => match state.providers.get(&c.credential.provider) {
+            Some(provider) if !provider.credentials.contains(&c.credential.key) => {
+                credentials_fit(&provider.workspace, 1)
             }
+            Some(_) | None => Ok(()),
+        },
+        Command::SetRoute(c) => {
+            let all = &state.routes;
+            let is_new = !all.contains_key(&(c.workspace.clone(), c.name.clone()));
+            let count = || all.keys().filter(|(w, _)| *w == c.workspace).count();
+            room("routes", is_new.into(), bounds.routes, all.len(), count)
         }
-        Command::SetRoute(SetRoute {
-            workspace, name, ..
-        }) if !state
-            .routes
-            .contains_key(&(workspace.clone(), name.clone())) =>
-        {
-            room("routes", 1, bounds.routes, state.routes.len(), || {
-                state.routes.keys().filter(|(w, _)| w == workspace).count()
-            })
+        Command::CreateSandbox(c) => {
+            let all = &state.sandboxes;
+            let count = || all.values().filter(|s| s.workspace == c.workspace).count();
+            room("sandboxes", 1, bounds.sandboxes, all.len(), count)
         }
-        Command::CreateSandbox(CreateSandbox { workspace, .. }) => room(
-            "sandboxes",
-            1,
-            bounds.sandboxes,
-            state.sandboxes.len(),
-            || {
-                let sandboxes = state.sandboxes.values();
-                sandboxes.filter(|s| s.workspace == *workspace).count()
-            },
-        ),
-        Command::ImportProfiles(ImportProfiles { scope, profiles }) => {
-            let new = profiles
-                .iter()
-                .filter(|p| !state.profiles.contains_key(&(scope.clone(), p.id.clone())));
-            let all = state.profiles.len();
-            room("profiles", new.count(), bounds.profiles, all, || {
-                state.profiles.keys().filter(|(s, _)| s == scope).count()
-            })
+        Command::ImportProfiles(c) => {
+            let all = &state.profiles;
+            let keys = c.profiles.iter().map(|p| (c.scope.clone(), p.id.clone()));
+            let new = keys.filter(|key| !all.contains_key(key)).count();
+            let count = || all.keys().filter(|(s, _)| *s == c.scope).count();
+            room("profiles", new, bounds.profiles, all.len(), count)
         }
         _ => Ok(()),
     }
@@ -91,18 +68,6 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
 fn of<'a>(state: &'a State, workspace: &'a Workspace) -> impl Iterator<Item = &'a Arc<Provider>> {
     let providers = state.providers.values();
     providers.filter(move |p| p.workspace == *workspace)
-}
-
-fn credentials_fit(
-    bounds: &Bounds,
-    state: &State,
-    workspace: &Workspace,
-    new: usize,
-) -> Result<(), Error> {
-    let all = state.credentials.len();
-    room("credentials", new, bounds.credentials, all, || {
-        of(state, workspace).map(|p| p.credentials.len()).sum()
-    })
 }
 
 /// Checks one quota. The objects of the workspace are counted only if all workspaces together hold more
@@ -117,5 +82,7 @@ fn room(
     if new == 0 || all + new <= max || count() + new <= max {
         return Ok(());
     }
-    Err(error::workspace_full(what, max))
+    let message =
+        format!("the workspace may hold {max} {what}; delete some, or have limit_{what} raised");
+    Err(error::new(Reason::WorkspaceFull, message))
 }

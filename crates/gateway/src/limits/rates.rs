@@ -4,11 +4,11 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use evermint_core::id::{ClientId, SandboxId};
-use governor::clock::{Clock as _, DefaultClock};
+use governor::clock::Clock as _;
 use governor::{DefaultKeyedRateLimiter, Quota};
-use tokio_util::sync::CancellationToken;
 
 use crate::auth::caller::{AuthMethod, Caller};
+use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 
 /// How often full buckets are removed.
@@ -25,7 +25,6 @@ enum BucketKey {
 /// The token buckets of one replica.
 pub(crate) struct RateLimiter {
     buckets: DefaultKeyedRateLimiter<BucketKey>,
-    clock: DefaultClock,
 }
 
 impl RateLimiter {
@@ -35,15 +34,14 @@ impl RateLimiter {
         let quota = quota.allow_burst(at_least_one(bounds.calls_burst));
         Self {
             buckets: DefaultKeyedRateLimiter::keyed(quota),
-            clock: DefaultClock::default(),
         }
     }
 
     /// Counts a call. Unauthenticated callers are not counted.
     ///
     /// # Errors
-    /// The time to wait, if the caller exceeded its limit.
-    pub(crate) fn count(&self, caller: &Caller) -> Result<(), Duration> {
+    /// `RESOURCE_EXHAUSTED` with the time to wait, if the caller exceeded its limit.
+    pub(crate) fn count(&self, caller: &Caller) -> Result<(), Error> {
         let identity = match caller {
             Caller::Anyone => return Ok(()),
             Caller::Sandbox(claims) => BucketKey::Sandbox(claims.sandbox),
@@ -53,16 +51,14 @@ impl RateLimiter {
             }
         };
         let counted = self.buckets.check_key(&identity);
-        counted.map_err(|late| late.wait_time_from(self.clock.now()))
+        counted.map_err(|late| error::rate_limited(late.wait_time_from(self.buckets.clock().now())))
     }
 
-    /// Removes full buckets until `stop`.
-    pub(crate) async fn sweep(&self, stop: CancellationToken) {
+    /// Removes full buckets regularly. Never returns.
+    pub(crate) async fn sweep(&self) {
         loop {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(SWEEP) => self.buckets.retain_recent(),
-            }
+            tokio::time::sleep(SWEEP).await;
+            self.buckets.retain_recent();
         }
     }
 }

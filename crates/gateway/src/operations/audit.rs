@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use evermint_core::audit::{AuditEvent, AuditRecord, Origin, RefusedCalls};
+use evermint_core::audit::{AuditEvent, AuditRecord, EventKind, Origin, RefusedCalls};
 use evermint_core::command::{Command, Kind, RecordDeniedCalls};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, ProviderId, Workspace};
 use evermint_core::port::ProposeError;
-use evermint_core::provider::Provider;
 use evermint_core::state::State;
 
 use super::Operations;
@@ -28,16 +27,6 @@ pub(crate) struct AuditFilter {
     pub(crate) since: Position,
 }
 
-/// A kind of audit record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum EventKind {
-    Mint,
-    Change,
-    Revocation,
-    /// Denied calls.
-    Refused,
-}
-
 /// A part of the audit trail, oldest record first.
 pub(crate) struct AuditPage {
     pub(crate) records: Vec<Arc<AuditRecord>>,
@@ -57,22 +46,12 @@ impl Operations {
     ) -> Result<AuditPage, Error> {
         call.require(Role::Reader, RoleTarget::Everywhere)?;
         let state = self.state();
-        let about = match &filter.provider {
-            None => None,
-            Some(name) => {
-                let named = state.provider_named(&filter.workspace, name);
-                let by_id = || {
-                    let id: ProviderId = name.as_str().parse().ok()?;
-                    Some(About { id, object: None })
-                };
-                let about = named.map(|p| About::provider(p)).or_else(by_id);
-                Some(about.ok_or_else(|| error::not_found(Kind::Provider, name))?)
-            }
-        };
+        let find = |name| About::find(&state, &filter.workspace, name);
+        let about = filter.provider.as_ref().map(find).transpose()?;
         let matches = |record: &&Arc<AuditRecord>| {
             let who = record.by.as_ref().map_or("", |by| &by.who);
             let event = &record.event;
-            filter.kind.is_none_or(|kind| kind == kind_of(event))
+            filter.kind.is_none_or(|kind| kind == event.into())
                 && who.starts_with(&filter.who)
                 && record.position > filter.since
                 && about
@@ -80,20 +59,11 @@ impl Operations {
                     .is_none_or(|about| about.matches(event, filter.key.as_ref()))
         };
         let first = page.after.map_or(0, |number| number.saturating_add(1));
-        let matching = state.audit.range(first..).map(|(_, record)| record);
-        let limit = page.size + 1;
-        let mut records: Vec<Arc<AuditRecord>> = if newest {
-            matching
-                .rev()
-                .filter(matches)
-                .take(limit)
-                .cloned()
-                .collect()
-        } else {
-            matching.filter(matches).take(limit).cloned().collect()
+        let all = state.audit.range(first..).map(|(_, record)| record);
+        let (mut records, has_more) = match newest {
+            true => page.take(all.rev().filter(matches).cloned()),
+            false => page.take(all.filter(matches).cloned()),
         };
-        let has_more = records.len() > page.size;
-        records.truncate(page.size);
         if newest {
             records.reverse();
         }
@@ -147,15 +117,6 @@ impl Operations {
     }
 }
 
-fn kind_of(event: &AuditEvent) -> EventKind {
-    match event {
-        AuditEvent::Mint { .. } => EventKind::Mint,
-        AuditEvent::Change { .. } => EventKind::Change,
-        AuditEvent::Revocation { .. } => EventKind::Revocation,
-        AuditEvent::Refused(_) => EventKind::Refused,
-    }
-}
-
 /// The provider of the wanted records.
 struct About {
     id: ProviderId,
@@ -164,11 +125,13 @@ struct About {
 }
 
 impl About {
-    fn provider(provider: &Provider) -> Self {
-        Self {
-            id: provider.id,
-            object: Some(format!("{}/{}", provider.workspace, provider.name)),
-        }
+    fn find(state: &State, workspace: &Workspace, name: &Name) -> Result<Self, Error> {
+        let named = state.provider_named(workspace, name);
+        let id = named.map(|p| p.id).or_else(|| name.as_str().parse().ok());
+        Ok(Self {
+            id: id.ok_or_else(|| error::not_found(Kind::Provider, name))?,
+            object: named.map(|_| format!("{workspace}/{name}")),
+        })
     }
 
     fn matches(&self, event: &AuditEvent, key: Option<&CredentialKey>) -> bool {

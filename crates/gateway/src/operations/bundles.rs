@@ -1,16 +1,13 @@
 //! Reads of bundles, which contain live tokens. A reader never sees an older bundle than its last
 //! one, whichever replica it reads from.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::bundle;
 use evermint_core::command::{Access, Command, Kind, MintEarly, RecordAccess};
 use evermint_core::credential::{Credential, Early, NotEarly};
-use evermint_core::id::{
-    CredentialId, CredentialKey, Generation, Name, Position, SandboxId, Workspace,
-};
+use evermint_core::id::{CredentialKey, Generation, Name, Position, SandboxId, Workspace};
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
@@ -142,11 +139,7 @@ impl Operations {
         let now = self.replica.now();
         let may = credential.may_be_early(report.generation, Early::Rejected, now);
         if may.is_ok() {
-            let command = Command::MintEarly(MintEarly {
-                credential: credential.id.clone(),
-                generation: report.generation,
-                early: Early::Rejected,
-            });
+            let command = mint_early(&credential, Early::Rejected);
             self.propose(&permit, command).await?;
         }
         Ok((credential, may))
@@ -211,21 +204,13 @@ impl Operations {
             return;
         };
         let now = self.replica.now();
-        let due: BTreeMap<&CredentialId, Generation> = inputs
-            .credentials()
-            .filter(|c| {
-                let end = c.value.as_ref().and_then(|v| v.expires_at);
-                end.is_some_and(|end| end < good_until)
-                    && c.may_be_early(c.generation, Early::ShortLived, now).is_ok()
-            })
-            .map(|c| (&c.id, c.generation))
-            .collect();
-        for (credential, generation) in due {
-            let command = Command::MintEarly(MintEarly {
-                credential: credential.clone(),
-                generation,
-                early: Early::ShortLived,
-            });
+        let due = inputs.credentials().filter(|c| {
+            let end = c.value.as_ref().and_then(|v| v.expires_at);
+            end.is_some_and(|end| end < good_until)
+                && c.may_be_early(c.generation, Early::ShortLived, now).is_ok()
+        });
+        for credential in due {
+            let command = mint_early(credential, Early::ShortLived);
             let (operations, permit) = (Arc::clone(self), permit.clone());
             tokio::spawn(async move {
                 if let Err(error) = operations.propose(&permit, command).await {
@@ -234,6 +219,15 @@ impl Operations {
             });
         }
     }
+}
+
+/// The command that replaces the credential's current generation before it is due.
+pub(super) fn mint_early(credential: &Credential, early: Early) -> Command {
+    Command::MintEarly(MintEarly {
+        credential: credential.id.clone(),
+        generation: credential.generation,
+        early,
+    })
 }
 
 /// A watch of one bundle. It has no queue: a slow reader gets the newest bundle and misses those in
@@ -273,11 +267,9 @@ impl BundleWatcher {
     /// # Errors
     /// The reason why the watch ends.
     pub(crate) async fn next(&mut self) -> Result<BundleUpdate, Error> {
-        let next = self.wait().await;
-        if let Err(error) = &next {
+        self.wait().await.inspect_err(|error| {
             tracing::debug!({ names::SANDBOX } = %self.sandbox, %error, "watch ended");
-        }
-        next
+        })
     }
 
     async fn wait(&mut self) -> Result<BundleUpdate, Error> {

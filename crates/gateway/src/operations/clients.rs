@@ -12,12 +12,11 @@ use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
 use evermint_core::network::IpNetwork;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
-use evermint_core::state::State;
 use evermint_core::time::millis;
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use super::{Operations, Written, has_changed};
+use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -117,14 +116,8 @@ impl Operations {
         name: &Name,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
-        let look_up = |state: &State| state.client_named(workspace, name).map(|c| c.id);
-        let Some(id) = self.replica.find(look_up).await? else {
-            return Ok(self.unchanged());
-        };
-        let written = self
-            .propose(&permit, Command::DeleteClient(DeleteClient { id }))
-            .await?;
-        Ok(written.map(|done, _| has_changed(&done)))
+        let command = |c: &OAuthClient| Command::DeleteClient(DeleteClient { id: c.id });
+        self.delete(&permit, workspace, name, command).await
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_core::admission::{JoinTicket, JoinTokenId, sha256};
 use evermint_core::command::{Command, CreateJoinToken};
-use evermint_core::id::{ReplicaId, SessionId};
+use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
@@ -24,8 +24,6 @@ const JOIN_TOKEN_LIFETIME: Duration = Duration::from_secs(15 * 60);
 
 /// The cluster, as this replica sees it.
 pub(crate) struct ClusterStatus {
-    pub(crate) replica: ReplicaId,
-    pub(crate) session: SessionId,
     pub(crate) raft: RaftStatus,
     pub(crate) state: Arc<State>,
     /// The hash of the state, which is equal on all replicas at the same position; only if requested.
@@ -51,10 +49,7 @@ impl Operations {
             true => Some(hash(Arc::clone(&state)).await?),
             false => None,
         };
-        let (replica, session) = self.ports.view.identity();
         Ok(ClusterStatus {
-            replica,
-            session,
             raft: self.ports.control.status(),
             state,
             state_hash,

@@ -77,96 +77,73 @@ impl Operations {
     }
 }
 
-fn keks(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>) -> Vec<KekStatus> {
-    let members: BTreeMap<ReplicaId, Option<&MemberStatus>> = state
-        .replicas
-        .keys()
-        .map(|id| (*id, peers.get(id)))
-        .collect();
-    let in_use: BTreeSet<&str> = state.data_keys.values().map(|k| k.kek.as_str()).collect();
-    let held = members.values().flatten().flat_map(|peer| &peer.keks);
-    let names: BTreeSet<&str> = in_use
-        .iter()
-        .copied()
-        .chain(held.map(String::as_str))
-        .collect();
-    let replicas = |matches: &dyn Fn(&MemberStatus) -> bool| -> Vec<ReplicaId> {
-        let matching = members.iter().filter(|(_, peer)| peer.is_some_and(matches));
-        matching.map(|(id, _)| *id).collect()
+/// The members, as the leader knows them.
+type Peers = BTreeMap<ReplicaId, MemberStatus>;
+
+fn keks(state: &State, peers: &Peers) -> Vec<KekStatus> {
+    let in_use = || state.data_keys.values().map(|key| &key.kek);
+    let members = state.replicas.keys().filter_map(|id| peers.get(id));
+    let held = members.flat_map(|peer| &peer.keks);
+    let names: BTreeSet<&String> = in_use().chain(held).collect();
+    let status = |name: &String| {
+        let (held_by, _) = partition(state, peers, |peer| peer.keks.contains(name));
+        let (wanted_by, others) = partition(state, peers, |peer| peer.keks.first() == Some(name));
+        let is_next = !wanted_by.is_empty() && in_use().any(|kek| kek != name);
+        KekStatus {
+            name: name.clone(),
+            data_keys: in_use().filter(|kek| *kek == name).count(),
+            held_by,
+            wanted_by,
+            needed_for: needed_for(state, peers, name),
+            waits_for: is_next.then(|| match others.is_empty() {
+                true => "the leader, which is about to change them".to_owned(),
+                false => format!("{}, to be started with it", list(&others)),
+            }),
+        }
     };
-    names
-        .into_iter()
-        .map(|name| {
-            let wanted_by = replicas(&|peer| wants(peer, name));
-            let is_next = !wanted_by.is_empty() && in_use.iter().any(|kek| *kek != name);
-            KekStatus {
-                name: name.to_owned(),
-                data_keys: state.data_keys.values().filter(|k| k.kek == name).count(),
-                held_by: replicas(&|peer| peer.keks.iter().any(|kek| kek == name)),
-                needed_for: needed_for(state, &members, &in_use, name),
-                waits_for: is_next.then(|| waits_for(&members, name)),
-                wanted_by,
-            }
-        })
-        .collect()
+    names.into_iter().map(status).collect()
 }
 
 /// The replicas that have not applied the newest step of the change to another certificate authority.
-fn authority_waits_for(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>) -> Option<String> {
+fn authority_waits_for(state: &State, peers: &Peers) -> Option<String> {
     let change = state.authority.as_ref()?.change.as_ref()?;
-    let has_applied = |id: &ReplicaId| {
-        let applied = peers.get(id).and_then(|peer| peer.applied);
-        applied.is_some_and(|applied| applied >= change.position)
-    };
-    let behind = state.replicas.keys().filter(|id| !has_applied(id));
-    let behind: Vec<String> = behind.map(|id| format!("replica {id}")).collect();
+    let (_, behind) = partition(state, peers, |peer| peer.applied >= Some(change.position));
     Some(match behind.is_empty() {
         true => "the leader, which is about to do the next step".to_owned(),
-        false => behind.join(", "),
+        false => list(&behind),
     })
 }
 
-fn wants(peer: &MemberStatus, kek: &str) -> bool {
-    peer.keks.first().is_some_and(|first| first == kek)
-}
-
 /// Why the cluster still needs this key.
-fn needed_for(
-    state: &State,
-    members: &BTreeMap<ReplicaId, Option<&MemberStatus>>,
-    in_use: &BTreeSet<&str>,
-    name: &str,
-) -> Vec<String> {
-    if in_use.contains(name) {
-        let wrapped = state.data_keys.iter().filter(|(_, key)| key.kek == name);
-        let ids: Vec<_> = wrapped.map(|(id, _)| id.0.to_string()).collect();
+fn needed_for(state: &State, peers: &Peers, name: &str) -> Vec<String> {
+    let wrapped = state.data_keys.iter().filter(|(_, key)| key.kek == name);
+    let ids: Vec<_> = wrapped.map(|(id, _)| id.0.to_string()).collect();
+    if !ids.is_empty() {
         return vec![format!("it wraps data key {}", ids.join(", "))];
     }
-    // Until a replica has purged its log, its disk can contain older wrappings.
-    let done = |peer: &&MemberStatus| {
-        peer.erased
-            .is_some_and(|erased| erased >= state.meta.rewrapped)
-    };
-    let not_purged = members
-        .iter()
-        .filter(|(_, peer)| peer.as_ref().is_none_or(|peer| !done(peer)));
-    match state.meta.rewrapped {
-        Position(0) => Vec::new(),
-        _ => not_purged
-            .map(|(id, _)| format!("replica {id} may still have data keys under it on its disk"))
-            .collect(),
+    let rewrapped = state.meta.rewrapped;
+    if rewrapped == Position(0) {
+        return Vec::new();
     }
+    // Until a replica has purged its log, its disk can contain older wrappings.
+    let (_, not_purged) = partition(state, peers, |peer| peer.erased >= Some(rewrapped));
+    let reason = |id| format!("replica {id} may still have data keys under it on its disk");
+    not_purged.iter().map(reason).collect()
 }
 
-fn waits_for(members: &BTreeMap<ReplicaId, Option<&MemberStatus>>, name: &str) -> String {
-    let others = members
-        .iter()
-        .filter(|(_, peer)| !peer.is_some_and(|peer| wants(peer, name)));
-    let others: Vec<_> = others.map(|(id, _)| format!("replica {id}")).collect();
-    match others.is_empty() {
-        true => "the leader, which is about to change them".to_owned(),
-        false => format!("{}, to be started with it", others.join(", ")),
-    }
+/// The replicas whose status is known and matches, and all others.
+fn partition(
+    state: &State,
+    peers: &Peers,
+    matches: impl Fn(&MemberStatus) -> bool,
+) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
+    let replicas = state.replicas.keys().copied();
+    replicas.partition(|id| peers.get(id).is_some_and(&matches))
+}
+
+fn list(replicas: &[ReplicaId]) -> String {
+    let names: Vec<_> = replicas.iter().map(|id| format!("replica {id}")).collect();
+    names.join(", ")
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::bundle;
-use evermint_core::command::{Command, MintEarly, RecordTokenRead};
+use evermint_core::command::{Command, RecordTokenRead};
 use evermint_core::credential::{Credential, Early, NotEarly, Phase, Value};
 use evermint_core::id::{CredentialKey, Generation, Name, Position, Workspace};
 use evermint_core::provider::Provider;
@@ -21,9 +21,11 @@ use evermint_seal::Context;
 use tokio::time::Instant;
 
 use super::Operations;
+use super::bundles::mint_early;
 use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
+use crate::reason::Reason;
 
 /// How long a client waits for a token with a longer lifetime. Then it gets the current one.
 const EARLY_MINT: Duration = Duration::from_secs(10);
@@ -151,16 +153,13 @@ impl Operations {
             self.replica.catch_up_if_possible().await?;
             found = self.readable_credential(call, name);
         }
-        let (found, permit) = found?;
-        let needed = match &call.caller {
-            Caller::Client(client) => client.config.min_lifetime_ms,
-            Caller::Anyone | Caller::Operator(_) | Caller::Sandbox(_) => None,
-        };
-        let found = match needed.map(Duration::from_millis) {
+        let (mut found, permit) = found?;
+        if let Caller::Client(client) = &call.caller
+            && let Some(needed) = client.config.min_lifetime_ms.map(Duration::from_millis)
+        {
             // Rare steps are boxed, so that the future of each request stays small.
-            Some(needed) => Box::pin(self.renew_for(call, name, found, &permit, needed)).await?,
-            None => found,
-        };
+            found = Box::pin(self.renew_for(call, name, found, &permit, needed)).await?;
+        }
         Ok((found, permit))
     }
 
@@ -227,12 +226,7 @@ impl Operations {
     }
 
     fn no_live_token(&self, found: &ReadableCredential) -> Error {
-        let ReadableCredential {
-            provider,
-            credential,
-            key,
-            at: _,
-        } = found;
+        let (provider, credential, key) = (&found.provider.name, &found.credential, &found.key);
         let now = self.replica.now();
         let due = credential.due().map(|(due, _)| due.since(now));
         let retry_after = match credential.phase {
@@ -240,14 +234,12 @@ impl Operations {
             Phase::Idle | Phase::InDoubt(_) => due.unwrap_or(RETRY_MAX),
         };
         let status = credential.verdict(now).as_str();
-        error::no_live_token(
-            format!(
-                "{}/{key} has no live token now (status: {status}); `evermint provider refresh \
-                 status {}` shows the cause",
-                provider.name, provider.name
-            ),
-            retry_after.clamp(Duration::from_secs(1), RETRY_MAX),
-        )
+        let message = format!(
+            "{provider}/{key} has no live token now (status: {status}); `evermint provider refresh \
+             status {provider}` shows the cause"
+        );
+        let retry_after = retry_after.clamp(Duration::from_secs(1), RETRY_MAX);
+        error::new(Reason::NoLiveToken, message).retry(retry_after)
     }
 
     /// Makes a mint due if the token expires too early, and waits for its result. The command names the
@@ -274,11 +266,7 @@ impl Operations {
             match credential.may_be_early(old, Early::ShortLived, now) {
                 Ok(()) if !requested => {
                     requested = true;
-                    let command = Command::MintEarly(MintEarly {
-                        credential: credential.id.clone(),
-                        generation: old,
-                        early: Early::ShortLived,
-                    });
+                    let command = mint_early(credential, Early::ShortLived);
                     // Without a leader, the current token is the best one.
                     if self.propose(permit, command).await.is_err() {
                         return Ok(found);
@@ -364,23 +352,17 @@ fn choose(
 ) -> Result<ReadableCredential, Error> {
     readable.sort_by(|(_, a), (_, b)| a.id.cmp(&b.id));
     readable.dedup_by(|(_, a), (_, b)| a.id == b.id);
+    let (workspace, key) = (name.workspace.as_ref(), name.key.as_ref());
     readable.retain(|(provider, credential)| {
-        let workspace = name.workspace.as_ref();
         workspace.is_none_or(|workspace| provider.workspace == *workspace)
             && name.provider.as_ref().is_none_or(|n| provider.name == *n)
-            && name
-                .key
-                .as_ref()
-                .is_none_or(|key| credential.names().contains(key))
+            && key.is_none_or(|key| credential.names().contains(key))
     });
     let mut readable = readable.into_iter();
     match (readable.next(), readable.next()) {
         (Some((provider, credential)), None) => Ok(ReadableCredential {
             at,
-            key: name
-                .key
-                .clone()
-                .unwrap_or_else(|| credential.id.key.clone()),
+            key: key.unwrap_or(&credential.id.key).clone(),
             provider,
             credential,
         }),
@@ -388,11 +370,12 @@ fn choose(
             let names = [first, second].into_iter().chain(readable);
             let names = names.map(|(provider, c)| format!("{}/{}", provider.name, c.id.key));
             let names = names.collect::<Vec<_>>().join(", ");
-            Err(error::ambiguous_token(format!(
-                "the request fits several credentials; name one of them: {names}"
-            )))
+            let message =
+                format!("the request fits several credentials; name one of them: {names}");
+            Err(error::new(Reason::AmbiguousCredential, message))
         }
-        (None, _) => Err(error::unknown_token(
+        (None, _) => Err(error::new(
+            Reason::UnknownCredential,
             "there is no such credential, or the caller may not read it; `evermint client get` \
              shows the credentials of a client",
         )),

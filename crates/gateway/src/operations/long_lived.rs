@@ -43,15 +43,13 @@ impl LongLived {
         if is_json_object(text) {
             let has = |name: &str| text.contains(&format!("\"{name}\""));
             // `d` is the private part of a key as a JWK (RFC 7517).
-            let kinds = [
-                (
-                    has("private_key") || has("kty") && has("d"),
-                    Self::PrivateKey,
-                ),
-                (has("refresh_token"), Self::RefreshToken),
-                (has("client_secret"), Self::ClientSecret),
-            ];
-            return kinds.into_iter().find(|(is, _)| *is).map(|(_, kind)| kind);
+            if has("private_key") || has("kty") && has("d") {
+                return Some(Self::PrivateKey);
+            }
+            if has("refresh_token") {
+                return Some(Self::RefreshToken);
+            }
+            return has("client_secret").then_some(Self::ClientSecret);
         }
         let is_plain = text
             .bytes()

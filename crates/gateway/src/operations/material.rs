@@ -85,12 +85,8 @@ impl Sorted {
                     if let Some(project) = file.and_then(GoogleFile::project) {
                         self.set_project(profile, project);
                     }
-                    material.put(
-                        validator,
-                        ("credentials", &name),
-                        given.text(),
-                        given.expires_at,
-                    );
+                    let field = ("credentials", name.as_str());
+                    material.put(validator, field, given.text(), given.expires_at);
                 }
             }
             for name in material.names(self.settings.keys()) {
@@ -197,12 +193,8 @@ impl<'p> RequestMaterial<'p> {
                 validator.problem(entry(field, name), problem);
             }
             let part = find(&json, &piece.name);
-            if part.is_none() {
-                for held in json
-                    .as_object()
-                    .into_iter()
-                    .flat_map(|fields| fields.keys())
-                {
+            if let (None, Some(fields)) = (part, json.as_object()) {
+                for held in fields.keys() {
                     self.request.material.remove(held);
                     self.request.secrets.remove(held);
                 }

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Done, Refusal};
+use evermint_core::command::{Answer, Command, Done};
 use evermint_core::id::{CredentialId, Position};
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::state::State;
@@ -115,10 +115,10 @@ impl Operations {
     }
 
     /// Proposes a command, and waits until this replica has applied it: callers read their own
-    /// writes.
-    async fn propose(&self, permit: &Permit, command: Command) -> Result<Written<Done>, Error> {
-        let (position, outcome) = self.try_propose(permit, command).await?;
-        let result = outcome?;
+    /// writes. Returns whether the command changed anything.
+    async fn propose(&self, permit: &Permit, command: Command) -> Result<Written<bool>, Error> {
+        let Answer { position, outcome } = self.try_propose(permit, command).await?;
+        let result = outcome? != Done::Changed(false);
         if self.replica.reach(position).await.is_err() {
             return Err(error::not_applied_yet(position));
         }
@@ -134,7 +134,7 @@ impl Operations {
         &self,
         permit: &Permit,
         command: Command,
-    ) -> Result<Written<Done>, Error> {
+    ) -> Result<Written<bool>, Error> {
         let until = Instant::now() + MINT;
         loop {
             match self.propose(permit, command.clone()).await {
@@ -149,15 +149,10 @@ impl Operations {
     }
 
     /// Proposes a command, for callers that handle refusals.
-    async fn try_propose(
-        &self,
-        permit: &Permit,
-        command: Command,
-    ) -> Result<(Position, Result<Done, Refusal>), Error> {
+    async fn try_propose(&self, permit: &Permit, command: Command) -> Result<Answer, Error> {
         quotas::check(&self.quotas, &self.state(), &command)?;
         let proposer = &self.ports.proposer;
-        let answer = proposer.propose_for(Some(permit.origin()), command).await?;
-        Ok((answer.position, answer.outcome))
+        Ok(proposer.propose_for(Some(permit.origin()), command).await?)
     }
 
     /// The keyring, with all data keys of the newest state.
@@ -192,9 +187,4 @@ impl Operations {
             error::internal("this replica cannot encrypt secrets; see its log")
         })
     }
-}
-
-/// Whether a command changed anything.
-fn has_changed(done: &Done) -> bool {
-    !matches!(done, Done::Changed(false))
 }

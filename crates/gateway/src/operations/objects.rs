@@ -1,16 +1,16 @@
-//! Reads of objects that belong to a workspace and have a name.
+//! Reads and deletes objects that belong to a workspace and have a name.
 
 use std::sync::Arc;
 
 use evermint_core::client::OAuthClient;
-use evermint_core::command::Kind;
+use evermint_core::command::{Command, Kind};
 use evermint_core::id::{Name, Workspace};
 use evermint_core::provider::{Provider, Sandbox};
 use evermint_core::state::State;
 
-use super::Operations;
 use super::page::{Age, List, PageRequest, by_age};
-use crate::auth::caller::Call;
+use super::{Operations, Written};
+use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
 
@@ -83,6 +83,26 @@ impl Operations {
             .map(|object| (object.age(), Arc::clone(object)));
         let (items, next) = by_age(objects, page);
         Ok(List { items, next, state })
+    }
+
+    /// Proposes the command that deletes an object. Returns whether the object existed.
+    pub(super) async fn delete<T: Object>(
+        &self,
+        permit: &Permit,
+        workspace: &Workspace,
+        name: &Name,
+        command: impl Fn(&T) -> Command,
+    ) -> Result<Written<bool>, Error> {
+        let look_up = |state: &State| Some(command(T::named(state, workspace, name)?));
+        if let Some(command) = self.replica.find(look_up).await? {
+            return self.propose(permit, command).await;
+        }
+        let state = self.state();
+        Ok(Written {
+            result: false,
+            position: state.meta.position,
+            state,
+        })
     }
 
     /// Looks up the object that a write changes.

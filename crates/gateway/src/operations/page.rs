@@ -41,6 +41,13 @@ impl<P> PageRequest<P> {
         };
         Self { after, size }
     }
+
+    /// The first entries of `rest` that fit into the page, and whether there are more.
+    pub(super) fn take<T>(&self, mut rest: impl Iterator<Item = T>) -> (Vec<T>, bool) {
+        let entries: Vec<T> = rest.by_ref().take(self.size).collect();
+        let has_more = entries.len() == self.size && rest.next().is_some();
+        (entries, has_more)
+    }
 }
 
 /// Sorts `objects` by age, and returns the page with the start of the next one.
@@ -52,8 +59,7 @@ pub(super) fn by_age<T>(
         .filter(|(age, _)| page.after.is_none_or(|after| *age > after))
         .collect();
     rest.sort_unstable_by_key(|(age, _)| *age);
-    let more = rest.len() > page.size;
-    rest.truncate(page.size);
+    let (rest, more) = page.take(rest.into_iter());
     let next = rest.last().map(|(age, _)| *age).filter(|_| more);
     (rest.into_iter().map(|(_, object)| object).collect(), next)
 }

@@ -1,23 +1,23 @@
 //! Provider profiles.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use evermint_core::command::{Command, DeleteProfile, ImportProfiles, Kind, UpdateProfile};
 use evermint_core::field::FieldError;
 use evermint_core::id::{ProfileId, ProviderType, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
-use evermint_core::profile::{CustomProfile, Profile, Scope};
+use evermint_core::profile::{Profile, Scope};
+use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_profiles::lint::refresh_specs;
 use evermint_profiles::{Finding, Severity, read_and_check};
 
-use super::{Operations, Written, has_changed};
+use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
-use crate::validate::RequestValidator;
+use crate::reason::Reason;
 
 /// A YAML text with profiles.
 pub(crate) struct ProfileText {
@@ -77,13 +77,18 @@ impl Operations {
             .ok_or_else(|| error::not_found(Kind::Profile, id))
     }
 
+    pub(super) fn profile_of(&self, provider: &Provider) -> Option<CatalogEntry> {
+        let catalog = &self.ports.catalog;
+        catalog.of(&self.state(), &provider.workspace, &provider.kind)
+    }
+
     /// Imports all profiles of some texts, or none.
     pub(crate) async fn import_profiles(
         &self,
         call: &Call,
         scope: Scope,
         texts: &[ProfileText],
-    ) -> Result<Imported<Vec<Arc<CustomProfile>>>, Error> {
+    ) -> Result<Imported<Vec<CatalogEntry>>, Error> {
         let permit = call.require(Role::Editor, &scope)?;
         let reviewed = self.review(&scope, texts, true);
         let Some(profiles) = reviewed.profiles else {
@@ -98,7 +103,7 @@ impl Operations {
         let written = written.map(|_, state| {
             let imported = ids.into_iter().map(|id| (scope.clone(), id));
             let imported = imported.filter_map(|key| state.profiles.get(&key).cloned());
-            imported.collect()
+            imported.map(CatalogEntry::Custom).collect()
         });
         Ok((Some(written), reviewed.findings))
     }
@@ -110,16 +115,14 @@ impl Operations {
         scope: Scope,
         texts: &[ProfileText],
         expected_version: Option<u64>,
-    ) -> Result<Imported<Option<Arc<CustomProfile>>>, Error> {
+    ) -> Result<Imported<Option<CatalogEntry>>, Error> {
         let permit = call.require(Role::Editor, &scope)?;
         let reviewed = self.review(&scope, texts, false);
         let Some(profiles) = reviewed.profiles else {
             return Ok((None, reviewed.findings));
         };
         let Ok([profile]) = <[Profile; 1]>::try_from(profiles) else {
-            let mut validator = RequestValidator::default();
-            validator.problem("text", "must hold one document");
-            return validator.finish(|| None);
+            return Err(error::invalid_field("text", "must hold one document"));
         };
         let key = (scope.clone(), profile.id.clone());
         let command = Command::UpdateProfile(UpdateProfile {
@@ -128,7 +131,8 @@ impl Operations {
             expected_version,
         });
         let written = self.propose(&permit, command).await?;
-        let written = written.map(|_, state| state.profiles.get(&key).cloned());
+        let written =
+            written.map(|_, state| state.profiles.get(&key).cloned().map(CatalogEntry::Custom));
         Ok((Some(written), reviewed.findings))
     }
 
@@ -145,9 +149,9 @@ impl Operations {
             id: id.clone(),
         });
         let written = self.propose(&permit, command).await?;
-        let written = written.map(|done, _| has_changed(&done));
         if !written.result && self.ports.catalog.builtin_named(&id).is_some() {
-            return Err(error::built_in(&id));
+            let message = format!("profile {id} is built in and cannot be deleted");
+            return Err(error::new(Reason::BuiltIn, message));
         }
         Ok(written)
     }

@@ -26,8 +26,7 @@ impl Operations {
         provider: &Provider,
         request: RefreshRequest,
     ) -> Result<(CredentialId, Plan), Error> {
-        let (catalog, state) = (&self.ports.catalog, self.state());
-        let found = catalog.of(&state, &provider.workspace, &provider.kind);
+        let found = self.profile_of(provider);
         let speaks_for_platform = found
             .as_ref()
             .is_some_and(CatalogEntry::speaks_for_platform);
@@ -46,15 +45,14 @@ impl Operations {
             Some(_) => None,
             None => refresh_spec(&mut validator, provider, profile, key.as_ref(), strategy),
         };
+        let declared = spec.map_or(&[][..], |(_, spec)| &spec.material);
         // The profile can declare other names for its material.
         let rename = |name: String| {
-            let known = spec.iter().flat_map(|(_, spec)| &spec.material);
-            let mut known = known.filter(|m| m.is_called(&name)).map(|m| &m.name);
-            known.next().cloned().unwrap_or(name)
+            let known = declared.iter().find(|m| m.is_called(&name));
+            known.map_or(name, |m| m.name.clone())
         };
         let is_secret = |name: &str| {
-            let by_profile = spec.iter().flat_map(|(_, spec)| &spec.material);
-            by_profile.clone().any(|m| m.secret && m.name == name)
+            declared.iter().any(|m| m.secret && m.name == name)
                 || strategy.is_some_and(|s| self.ports.policy.is_secret(s, name))
         };
         let (mut public, mut secrets) = (BTreeMap::new(), BTreeMap::new());
@@ -89,8 +87,7 @@ impl Operations {
         };
         let plan = plan.map(|mut plan| {
             // Profiles of other products can have material that the strategy does not take.
-            let known = spec.iter().flat_map(|(_, spec)| &spec.material);
-            plan.placed.extend(known.map(|m| m.name.clone()));
+            plan.placed.extend(declared.iter().map(|m| m.name.clone()));
             let (policy, strategy) = (&self.ports.policy, plan.config.strategy);
             plan.secrets
                 .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
@@ -105,15 +102,8 @@ impl Operations {
             self.check_plan(&mut validator, workspace, plan)
         });
         let provider = provider.id;
-        validator.finish(|| {
-            Some((
-                CredentialId {
-                    provider,
-                    key: key?,
-                },
-                plan?,
-            ))
-        })
+        let (key, plan) = validator.finish(|| key.zip(plan))?;
+        Ok((CredentialId { provider, key }, plan))
     }
 
     /// Adds the checks of the strategy. Each field is reported once.

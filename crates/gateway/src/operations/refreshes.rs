@@ -20,7 +20,7 @@ use evermint_seal::Context;
 use futures::StreamExt as _;
 
 use super::dry_run::DryRun;
-use super::{Operations, Written, has_changed};
+use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -48,13 +48,11 @@ pub(crate) enum RotationOutcome {
     Due,
 }
 
-/// A rotation, with the state that contains its outcome.
-pub(crate) struct Rotated {
-    pub(crate) rotation: RotationOutcome,
-    pub(crate) credential: CredentialId,
-    /// The position of the request to rotate.
-    pub(crate) position: Position,
-    pub(crate) state: Arc<State>,
+/// The credential that a request names.
+pub(crate) struct CredentialName {
+    pub(crate) workspace: Workspace,
+    pub(crate) provider: Name,
+    pub(crate) key: CredentialKey,
 }
 
 impl Operations {
@@ -98,13 +96,9 @@ impl Operations {
         key: Option<&CredentialKey>,
         consistent: bool,
     ) -> Result<(Arc<State>, Vec<Arc<Credential>>), Error> {
-        call.require(Role::Reader, workspace)?;
-        let state = self.replica.read(consistent).await?;
-        let provider = state
-            .provider_named(workspace, provider)
-            .ok_or_else(|| error::not_found(Kind::Provider, provider))?;
+        let (state, provider) = self.get(call, workspace, provider, consistent).await?;
         let refreshes = state
-            .credentials_of(provider)
+            .credentials_of(&provider)
             .filter(|c| key.is_none_or(|key| c.id.key == *key) && c.refresh.is_some())
             .cloned()
             .collect();
@@ -115,14 +109,11 @@ impl Operations {
     pub(crate) async fn rotate_credential(
         &self,
         call: &Call,
-        workspace: &Workspace,
-        provider: &Name,
-        key: CredentialKey,
+        name: CredentialName,
         request: RotateRequest,
-    ) -> Result<Rotated, Error> {
-        let permit = call.require(Role::Maintainer, workspace)?;
-        let provider = self.find::<Provider>(workspace, provider).await?.id;
-        let credential = CredentialId { provider, key };
+    ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
+        let permit = call.require(Role::Maintainer, &name.workspace)?;
+        let credential = self.credential_id(name).await?;
         // Subscribed before the command is proposed, so that no later change is missed.
         let mut changes = self.ports.view.changes();
         let command = match request.revoke_after {
@@ -157,9 +148,8 @@ impl Operations {
             () = tokio::time::sleep(request.wait.min(WAIT_MAX)) => RotationOutcome::Due,
             () = self.shutdown.cancelled() => RotationOutcome::Due,
         };
-        Ok(Rotated {
-            rotation,
-            credential,
+        Ok(Written {
+            result: (rotation, credential),
             position: written.position,
             state: self.state(),
         })
@@ -170,20 +160,16 @@ impl Operations {
     pub(crate) async fn delete_refresh(
         &self,
         call: &Call,
-        workspace: &Workspace,
-        provider: &Name,
-        key: CredentialKey,
+        name: CredentialName,
         revoke: bool,
     ) -> Result<Written<bool>, Error> {
-        let permit = call.require(Role::Maintainer, workspace)?;
-        let provider = self.find::<Provider>(workspace, provider).await?.id;
-        let credential = CredentialId { provider, key };
+        let permit = call.require(Role::Maintainer, &name.workspace)?;
+        let credential = self.credential_id(name).await?;
         let command = match revoke {
             false => Command::DeleteRefresh(DeleteRefresh { credential }),
             true => Command::RevokeRefresh(RevokeRefresh { credential }),
         };
-        let written = self.propose(&permit, command).await?;
-        Ok(written.map(|done, _| has_changed(&done)))
+        self.propose(&permit, command).await
     }
 
     /// The revocations of a workspace, by provider, credential and position.
@@ -202,10 +188,7 @@ impl Operations {
                 && position.is_none_or(|position| r.id.asked == position)
         });
         let mut revocations: Vec<_> = matching.cloned().collect();
-        revocations.sort_by(|a, b| {
-            let order = |r: &Revocation| (r.provider.clone(), r.id.credential.key.clone());
-            (order(a), a.id.asked).cmp(&(order(b), b.id.asked))
-        });
+        revocations.sort_by_key(|r| (r.provider.clone(), r.id.credential.key.clone(), r.id.asked));
         Ok((state, revocations))
     }
 
@@ -213,19 +196,14 @@ impl Operations {
     pub(crate) async fn test_credential(
         &self,
         call: &Call,
-        workspace: &Workspace,
-        provider: &Name,
-        key: CredentialKey,
+        name: CredentialName,
         timeout: Option<Duration>,
         explain: bool,
     ) -> Result<DryRun, Error> {
-        call.require(Role::Maintainer, workspace)?;
-        let provider = self.find::<Provider>(workspace, provider).await?.id;
-        let id = CredentialId { provider, key };
-        let found = self
-            .replica
-            .find(|state| state.credentials.get(&id).cloned());
-        let found = found.await?;
+        call.require(Role::Maintainer, &name.workspace)?;
+        let id = self.credential_id(name).await?;
+        let look_up = |state: &State| state.credentials.get(&id).cloned();
+        let found = self.replica.find(look_up).await?;
         let credential = found.ok_or_else(|| error::not_found(Kind::Credential, &id.key))?;
         self.dry_run(&credential, timeout, explain).await
     }
@@ -234,13 +212,10 @@ impl Operations {
     pub(crate) async fn unread_response(
         self: &Arc<Self>,
         call: &Call,
-        workspace: &Workspace,
-        provider: &Name,
-        key: CredentialKey,
+        name: CredentialName,
     ) -> Result<(TicketId, Secret), Error> {
-        let permit = call.require(Role::Admin, workspace)?;
-        let provider = self.find::<Provider>(workspace, provider).await?.id;
-        let id = CredentialId { provider, key };
+        let permit = call.require(Role::Admin, &name.workspace)?;
+        let id = self.credential_id(name).await?;
         let stored = self.ports.responses.response(&id);
         let (ticket, sealed) = stored.ok_or_else(|| error::no_response(&id.key))?;
         let body = self.open(&Context::journal(ticket), &sealed)?;
@@ -250,6 +225,13 @@ impl Operations {
         });
         self.record_access(&permit, command).await?;
         Ok((ticket, body))
+    }
+
+    /// Looks up the provider. The credential need not exist.
+    async fn credential_id(&self, name: CredentialName) -> Result<CredentialId, Error> {
+        let provider = self.find::<Provider>(&name.workspace, &name.provider);
+        let (provider, key) = (provider.await?.id, name.key);
+        Ok(CredentialId { provider, key })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Creates and changes providers. Material is encrypted and stored in a refresh, after the issuer has
 //! accepted it; the provider and its refresh are written in one step.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,6 +31,7 @@ use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
+use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
 
 /// Longest wait for the issuer. After it the provider is created without the issuer's answer.
@@ -59,7 +60,7 @@ pub(crate) struct ProviderChanges {
     pub(crate) config: BTreeMap<String, String>,
     pub(crate) credentials: BTreeMap<String, PlainValue>,
     pub(crate) delete_config: Vec<String>,
-    pub(crate) delete_credentials: Vec<CredentialKey>,
+    pub(crate) delete_credentials: BTreeSet<CredentialKey>,
     /// Expiry of existing static values; `None` means that they do not expire.
     pub(crate) expires_at: BTreeMap<CredentialKey, Option<UnixMs>>,
     pub(crate) options: RegistrationOptions,
@@ -283,36 +284,27 @@ impl Operations {
         credentials.extend(sealed.into_iter().map(|(key, value)| (key, Some(value))));
         let expires_at = changes.expires_at;
         let is_more = !(config.is_empty() && credentials.is_empty() && expires_at.is_empty());
-        let mut written = None;
-        if is_more || changes.expected_version.is_some() || refresh.is_none() {
-            let command = Command::UpdateProvider(UpdateProvider {
-                id,
-                expected_version: changes.expected_version,
-                config,
-                credentials,
-                expires_at,
-            });
-            written = Some(self.propose(&permit, command).await?);
-        }
-        let mut refreshed = None;
-        if let Some((credential, command)) = refresh {
-            written = Some(self.propose_between_mints(&permit, command).await?);
-            refreshed = Some(credential);
-        }
-        let (position, state) = match written {
-            Some(written) => (written.position, written.state),
-            None => (state.meta.position, state),
+        let update = Command::UpdateProvider(UpdateProvider {
+            id,
+            expected_version: changes.expected_version,
+            config,
+            credentials,
+            expires_at,
+        });
+        let (refreshed, command) = refresh.unzip();
+        let written = match command {
+            None => self.propose(&permit, update).await?,
+            Some(command) => {
+                if is_more || changes.expected_version.is_some() {
+                    self.propose(&permit, update).await?;
+                }
+                self.propose_between_mints(&permit, command).await?
+            }
         };
-        let refreshed = refreshed.iter().filter_map(|id| state.credentials.get(id));
-        let result = Registered {
+        Ok(written.map(|_, state| Registered {
             provider: state.providers.get(&id).cloned(),
-            refreshed: refreshed.cloned().collect(),
-        };
-        Ok(Written {
-            result,
-            position,
-            state,
-        })
+            refreshed: Vec::from_iter(refreshed.and_then(|id| state.credentials.get(&id).cloned())),
+        }))
     }
 
     /// Returns the request that would configure the current refresh, without the refresh token: a running
@@ -337,10 +329,7 @@ impl Operations {
         });
         let mut material = config.material.clone();
         let spec = profile.and_then(|p| p.refresh_spec(Some(&credential.id.key), strategy));
-        for (name, value) in spec
-            .map(|s| s.placed_in(&config.token_url))
-            .unwrap_or_default()
-        {
+        for (name, value) in spec.iter().flat_map(|s| s.placed_in(&config.token_url)) {
             material.entry(name).or_insert(value);
         }
         Ok(RefreshRequest {
@@ -403,17 +392,13 @@ impl Operations {
             probed = self.ports.prober.probe(order(credential, plan, until)) => probed,
             () = self.shutdown.cancelled() => return Err(error::shutting_down()),
         };
-        match probed.mint {
-            Some(Err(failure))
-                if matches!(
-                    failure.class,
-                    FailureClass::GrantRefused | FailureClass::ConfigRefused
-                ) =>
-            {
-                Err(error::material_refused(&failure))
-            }
-            Some(_) | None => Ok(()),
+        if let Some(Err(failure)) = probed.mint
+            && let FailureClass::GrantRefused | FailureClass::ConfigRefused = failure.class
+        {
+            let what = "the issuer refuses the credential";
+            return Err(error::not_written(Reason::MaterialRefused, what, &failure));
         }
+        Ok(())
     }
 
     /// Exchanges the code of a user's login for a refresh token, if the material contains one. Nothing is written before
@@ -431,8 +416,8 @@ impl Operations {
             material = self.ports.prober.finish_login(order) => material,
             () = self.shutdown.cancelled() => return Err(error::shutting_down()),
         };
-        let material = material.map_err(|failure| error::login_failed(&failure))?;
-        plan.secrets.extend(material);
+        let failed = |f| error::not_written(Reason::LoginFailed, "the login did not succeed", &f);
+        plan.secrets.extend(material.map_err(failed)?);
         Ok(())
     }
 

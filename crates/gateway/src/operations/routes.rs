@@ -9,7 +9,7 @@ use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 
 use super::page::{List, PageRequest};
-use super::{Operations, Written, has_changed};
+use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -42,10 +42,7 @@ impl Operations {
     ) -> Result<Written<StoredRoute>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
         let provider = self.find::<Provider>(&workspace, &new.provider).await?;
-        let found = self
-            .ports
-            .catalog
-            .of(&self.state(), &workspace, &provider.kind);
+        let found = self.profile_of(&provider);
         let (mut credential, mut problem) = (new.credential, None);
         if let Some(profile) = found.as_ref().map(CatalogEntry::profile) {
             if credential.is_none() {
@@ -103,16 +100,9 @@ impl Operations {
     ) -> Result<List<Route, Name>, Error> {
         call.require(Role::Reader, workspace)?;
         let state = self.state();
-        let mut rest = state
-            .routes
-            .iter()
-            .filter(|((w, name), _)| {
-                w == workspace && page.after.as_ref().is_none_or(|after| name > after)
-            })
-            .map(|(_, route)| Arc::clone(route));
-        let items: Vec<_> = rest.by_ref().take(page.size).collect();
-        let has_more = rest.next().is_some();
-        drop(rest);
+        let routes = state.routes.values().filter(|r| r.workspace == *workspace);
+        let rest = routes.filter(|r| page.after.as_ref().is_none_or(|after| r.name > *after));
+        let (items, has_more) = page.take(rest.cloned());
         let next = items.last().map(|r| r.name.clone()).filter(|_| has_more);
         Ok(List { items, next, state })
     }
@@ -126,7 +116,6 @@ impl Operations {
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
         let command = Command::DeleteRoute(DeleteRoute { workspace, name });
-        let written = self.propose(&permit, command).await?;
-        Ok(written.map(|done, _| has_changed(&done)))
+        self.propose(&permit, command).await
     }
 }

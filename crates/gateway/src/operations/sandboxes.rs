@@ -8,13 +8,19 @@ use evermint_core::command::{
 };
 use evermint_core::id::{Name, SandboxId, Workspace};
 use evermint_core::provider::{Provider, Sandbox};
-use evermint_core::state::State;
 use uuid::Uuid;
 
-use super::{Operations, Written, has_changed};
+use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::Error;
+
+/// A sandbox and a provider, by their names.
+pub(crate) struct Attachment {
+    pub(crate) workspace: Workspace,
+    pub(crate) sandbox: Name,
+    pub(crate) provider: Name,
+}
 
 /// A sandbox after a change, and whether the change had an effect.
 type Changed = Written<(Option<Arc<Sandbox>>, bool)>;
@@ -53,57 +59,43 @@ impl Operations {
         name: &Name,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
-        let look_up = |state: &State| state.sandbox_named(workspace, name).map(|s| s.id);
-        let Some(id) = self.replica.find(look_up).await? else {
-            return Ok(self.unchanged());
-        };
-        let written = self
-            .propose(&permit, Command::DeleteSandbox(DeleteSandbox { id }))
-            .await?;
-        Ok(written.map(|done, _| has_changed(&done)))
+        let command = |s: &Sandbox| Command::DeleteSandbox(DeleteSandbox { id: s.id });
+        self.delete(&permit, workspace, name, command).await
     }
 
     pub(crate) async fn attach_provider(
         &self,
         call: &Call,
-        workspace: &Workspace,
-        sandbox: &Name,
-        provider: &Name,
+        pair: &Attachment,
         expected_version: Option<u64>,
     ) -> Result<Changed, Error> {
+        let workspace = &pair.workspace;
         let permit = call.require(Role::Editor, workspace)?;
-        let sandbox = self.find::<Sandbox>(workspace, sandbox).await?.id;
+        let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?.id;
         let command = Command::AttachProvider(AttachProvider {
             sandbox,
-            provider: self.find::<Provider>(workspace, provider).await?.id,
+            provider: self.find::<Provider>(workspace, &pair.provider).await?.id,
             expected_version,
         });
         let written = self.propose(&permit, command).await?;
-        Ok(written.map(|done, state| {
-            let sandbox = state.sandboxes.get(&sandbox).cloned();
-            (sandbox, has_changed(&done))
-        }))
+        Ok(written.map(|changed, state| (state.sandboxes.get(&sandbox).cloned(), changed)))
     }
 
     pub(crate) async fn detach_provider(
         &self,
         call: &Call,
-        workspace: &Workspace,
-        sandbox: &Name,
-        provider: &Name,
+        pair: &Attachment,
         expected_version: Option<u64>,
     ) -> Result<Changed, Error> {
+        let workspace = &pair.workspace;
         let permit = call.require(Role::Editor, workspace)?;
-        let sandbox = self.find::<Sandbox>(workspace, sandbox).await?.id;
+        let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?.id;
         let command = Command::DetachProvider(DetachProvider {
             sandbox,
-            provider: self.find::<Provider>(workspace, provider).await?.id,
+            provider: self.find::<Provider>(workspace, &pair.provider).await?.id,
             expected_version,
         });
         let written = self.propose(&permit, command).await?;
-        Ok(written.map(|done, state| {
-            let sandbox = state.sandboxes.get(&sandbox).cloned();
-            (sandbox, has_changed(&done))
-        }))
+        Ok(written.map(|changed, state| (state.sandboxes.get(&sandbox).cloned(), changed)))
     }
 }

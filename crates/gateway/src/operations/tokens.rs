@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{
-    Access, AddSigningKey, Command, Done, RecordAccess, RecordRenewal, Refusal, RevokeSandboxTokens,
+    Access, AddSigningKey, Answer, Command, RecordAccess, RecordRenewal, Refusal,
+    RevokeSandboxTokens,
 };
 use evermint_core::id::{Name, SandboxId, SigningKeyId, Workspace};
 use evermint_core::provider::Sandbox;
@@ -79,7 +80,8 @@ impl Operations {
         tokio::spawn(async move {
             let command = Command::RecordRenewal(RecordRenewal { sandbox, renewal });
             match operations.propose(&permit, command).await {
-                Ok(written) if written.result == Done::Changed(true) => {
+                // The command reports a change only if it finds a second holder.
+                Ok(written) if written.result => {
                     tracing::warn!({ names::SANDBOX } = %sandbox, from = permit.origin().from,
                         "two holders renew the same sandbox token; if it was stolen, `evermint sandbox revoke`");
                 }
@@ -132,12 +134,11 @@ impl Operations {
         call: &Call,
         workspace: &Workspace,
         sandbox: &Name,
-    ) -> Result<Written<()>, Error> {
+    ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, workspace)?;
         let id = self.find::<Sandbox>(workspace, sandbox).await?.id;
         let command = Command::RevokeSandboxTokens(RevokeSandboxTokens { id });
-        let written = self.propose(&permit, command).await?;
-        Ok(written.map(|_, _| ()))
+        self.propose(&permit, command).await
     }
 
     async fn sign_token(
@@ -164,7 +165,7 @@ impl Operations {
                 return Ok((key.id, private));
             }
             let (_, command) = self.new_signing_key(None, false)?;
-            let (position, outcome) = self.try_propose(permit, command).await?;
+            let Answer { position, outcome } = self.try_propose(permit, command).await?;
             match outcome {
                 Ok(_) | Err(Refusal::SigningKeyReplaced) => self.replica.reach(position).await?,
                 Err(refusal) => return Err(refusal.into()),

@@ -7,11 +7,12 @@ use std::time::Instant;
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
 use axum::response::Response;
+use evermint_core::time::millis;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::auth::authenticate::{Authenticator, Credentials};
-use crate::auth::caller::{self, Call, Caller};
-use crate::error::{self, Error};
+use crate::auth::caller::{Call, Caller};
+use crate::error::Error;
 use crate::names;
 use crate::operations::Operations;
 use crate::transport::denied_calls::is_denied;
@@ -31,7 +32,7 @@ pub(crate) struct Exchange<'a> {
     /// Address, certificate and `authorization` header of the client.
     pub(crate) connection: Credentials,
     /// The caller, once it is known.
-    by: Option<Call>,
+    by: Option<Caller>,
     /// Whether the connection uses TLS.
     pub(crate) is_tls: bool,
     started: Instant,
@@ -76,15 +77,13 @@ impl<'a> Exchange<'a> {
     /// # Errors
     /// `RESOURCE_EXHAUSTED`.
     pub(crate) fn admit(&mut self, caller: Caller) -> Result<Call, Error> {
-        let call = Call {
+        self.by = Some(caller.clone());
+        self.middleware.rates.count(&caller)?;
+        Ok(Call {
             caller,
             from: self.connection.address,
             replica: self.authenticator().replica.id(),
-        };
-        self.by = Some(call.clone());
-        let counted = self.middleware.rates.count(&call.caller);
-        counted.map_err(error::rate_limited)?;
-        Ok(call)
+        })
     }
 
     /// Ends the request: traces the result, and counts a denied call for the audit trail.
@@ -93,23 +92,17 @@ impl<'a> Exchange<'a> {
         result: Result<Response, Error>,
         refuse: impl FnOnce(&Error) -> Response,
     ) -> Response {
-        let response = match result {
-            Ok(response) => response,
-            Err(error) => {
-                if is_denied(error.code()) {
-                    let replica = &self.middleware.authenticator.replica;
-                    let unknown = || caller::origin(None, self.connection.address, replica.id());
-                    let by = self.by.as_ref().map_or_else(unknown, Call::origin);
-                    let denied_calls = &self.middleware.denied_calls;
-                    denied_calls.note(by, self.name, error.reason.as_str(), replica.now());
-                }
-                refuse(&error)
+        let response = result.unwrap_or_else(|error| {
+            if is_denied(error.code()) {
+                let (by, from) = (self.by.as_ref(), self.connection.address);
+                self.middleware
+                    .note_denied(by, from, self.name, error.reason.as_str());
             }
-        };
-        let latency_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            refuse(&error)
+        });
         tracing::debug!(
             { names::METHOD } = self.name,
-            { names::LATENCY_MS } = latency_ms,
+            { names::LATENCY_MS } = millis(self.started.elapsed()),
             status = response.status().as_u16(),
             "request answered"
         );

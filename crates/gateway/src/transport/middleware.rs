@@ -1,14 +1,14 @@
 //! Runs around every gRPC call: authenticates the caller, applies the policy and the limits, and
 //! traces the call. Contents of requests and answers are never logged.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderValue, header};
+use axum::http::{HeaderValue, header};
 use axum::response::Response;
-use evermint_core::audit::Origin;
 use evermint_core::time::millis;
 use http_body_util::Limited;
 use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
@@ -59,31 +59,37 @@ impl Middleware {
         let started = Instant::now();
         let credentials = credentials(&request);
         let (from, replica) = (credentials.address, self.authenticator.replica.id());
-        let (call, mut response) = match self.identify(method, credentials).await {
+        let identified = self.identify(method, credentials).await;
+        let caller = identified.as_ref().ok().map(|(_, caller)| caller.clone());
+        let admitted = match identified {
             Ok((method, caller)) => {
                 let call = Call {
                     caller,
                     from,
                     replica,
                 };
-                let response = match self.admit(method, call.clone(), request).await {
-                    Ok(request) => {
-                        let span = tracing::debug_span!("call", { names::METHOD } = path);
-                        service(request).instrument(span).await
-                    }
-                    Err(error) => Status::from(error).into_http::<Body>(),
-                };
-                (Some(call), response)
+                self.admit(method, call, request).await
             }
-            Err(error) => (None, Status::from(error).into_http::<Body>()),
+            Err(error) => Err(error),
+        };
+        let mut response = match admitted {
+            Ok(request) => {
+                let span = tracing::debug_span!("call", { names::METHOD } = path);
+                service(request).instrument(span).await
+            }
+            Err(error) => Status::from(error).into_http::<Body>(),
         };
         let code = status::code(response.headers());
-        if is_denied(code) {
-            let unknown = || caller::origin(None, from, replica);
-            let by = call.as_ref().map_or_else(unknown, Call::origin);
-            self.note_denied(by, path, code, response.headers());
+        if code != Code::Ok {
+            // Errors from tonic have no reason yet.
+            let default = Reason::of(code).as_str();
+            let reason = response.headers_mut().entry(status::REASON);
+            let reason = reason.or_insert(HeaderValue::from_static(default));
+            if is_denied(code) {
+                let reason = reason.to_str().unwrap_or(default);
+                self.note_denied(caller.as_ref(), from, path, reason);
+            }
         }
-        add_reason(code, response.headers_mut());
         trace(path, code, started);
         response
     }
@@ -110,11 +116,7 @@ impl Middleware {
         request: Request,
     ) -> Result<Request, Error> {
         policy::check(method, &call.caller)?;
-        if method.callers != AllowedCallers::Anyone {
-            self.rates
-                .count(&call.caller)
-                .map_err(error::rate_limited)?;
-        }
+        self.rates.count(&call.caller)?;
         if let Some(export) = &self.audit_export
             && method.is_sensitive()
             && !matches!(call.caller, Caller::Sandbox(_))
@@ -141,11 +143,16 @@ impl Middleware {
     }
 
     /// Counts a denied call for the audit trail.
-    fn note_denied(&self, by: Origin, method: &str, code: Code, headers: &HeaderMap) {
-        let reason = headers.get(status::REASON).and_then(|r| r.to_str().ok());
-        let reason = reason.unwrap_or_else(|| Reason::of(code).as_str());
-        let now = self.authenticator.replica.now();
-        self.denied_calls.note(by, method, reason, now);
+    pub(super) fn note_denied(
+        &self,
+        caller: Option<&Caller>,
+        from: Option<IpAddr>,
+        method: &str,
+        reason: &str,
+    ) {
+        let replica = &self.authenticator.replica;
+        let by = caller::origin(caller, from, replica.id());
+        self.denied_calls.note(by, method, reason, replica.now());
     }
 }
 
@@ -195,12 +202,4 @@ async fn read(body: Body, max: usize, time: Duration) -> Result<Bytes, Error> {
 fn is_too_large(error: &axum::Error) -> bool {
     let source = std::error::Error::source(error);
     source.is_some_and(|e| e.is::<http_body_util::LengthLimitError>())
-}
-
-/// Adds a reason to errors from tonic.
-fn add_reason(code: Code, headers: &mut HeaderMap) {
-    if code != Code::Ok && !headers.contains_key(status::REASON) {
-        let reason = HeaderValue::from_static(Reason::of(code).as_str());
-        headers.insert(status::REASON, reason);
-    }
 }

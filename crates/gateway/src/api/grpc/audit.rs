@@ -6,7 +6,7 @@ use evermint_proto::v1::audit_server::Audit;
 use tonic::{Request, Response, Status};
 
 use super::{Services, encode, open};
-use crate::operations::audit::{AuditFilter, EventKind};
+use crate::operations::audit::AuditFilter;
 use crate::operations::page::PageRequest;
 use crate::validate::RequestValidator;
 
@@ -24,17 +24,10 @@ impl Audit for Services {
         if request.provider.is_empty() && !request.credential_key.is_empty() {
             fields.problem("provider", "must be given with credential_key");
         }
-        let kind = match request.kind.as_str() {
-            "" => None,
-            "mint" => Some(EventKind::Mint),
-            "change" => Some(EventKind::Change),
-            "revocation" => Some(EventKind::Revocation),
-            "refused" => Some(EventKind::Refused),
-            _ => {
-                fields.problem("kind", "must be mint, change, revocation or refused");
-                None
-            }
-        };
+        let kind = request.kind.parse().ok();
+        if kind.is_none() && !request.kind.is_empty() {
+            fields.problem("kind", "must be mint, change, revocation or refused");
+        }
         let filter = fields.finish(|| {
             Some(AuditFilter {
                 workspace: workspace?,

@@ -13,7 +13,7 @@ use evermint_proto::v1::report_token_response::Outcome;
 use futures::Stream;
 use tonic::{Request, Response, Status};
 
-use super::{Services, open};
+use super::{Services, named, open};
 use crate::auth::caller::{Call, Caller};
 use crate::error::Error;
 use crate::operations::bundles::{BundleRequest, BundleUpdate, SandboxName, TokenReport};
@@ -120,15 +120,8 @@ fn sandbox(call: &Call, sandbox: &str, workspace: &str) -> Result<Option<Sandbox
     if sandbox.is_empty() && matches!(call.caller, Caller::Sandbox(_)) {
         return Ok(None);
     }
-    let mut fields = RequestValidator::default();
-    let workspace = fields.workspace(workspace);
-    let name = fields.parse("sandbox", sandbox);
-    fields.finish(|| {
-        Some(Some(SandboxName {
-            workspace: workspace?,
-            name: name?,
-        }))
-    })
+    let (workspace, name) = named(workspace, "sandbox", sandbox)?;
+    Ok(Some(SandboxName { workspace, name }))
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use evermint_core::client::{ClientAuthMethod, ClientBinding, IdentityRule, OAuthClient, limit};
 use evermint_core::id::{CredentialKey, Name};
-use evermint_core::network::IpNetwork;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
@@ -13,10 +12,9 @@ use evermint_proto::v1::clients_server::Clients;
 use evermint_proto::v1::create_client_request::Login as NewLogin;
 use tonic::{Request, Response, Status};
 
-use super::{Services, named, open, page};
+use super::{Services, duration, named, open, page};
 use crate::auth::jwks::PublicKey;
 use crate::operations::clients::{ClientWithSecret, NewClient};
-use crate::operations::page::PageRequest;
 use crate::validate::{RequestValidator, entry};
 
 #[tonic::async_trait]
@@ -30,9 +28,8 @@ impl Clients for Services {
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
         let credentials = credentials(&mut fields, &request.credentials);
-        let networks = networks(&mut fields, &request.networks);
+        let networks = fields.list("networks", &request.networks, limit::NETWORKS);
         let login = request.login.map(|wanted| login(&mut fields, wanted));
-        let millis = |ms: u64| (ms != 0).then(|| Duration::from_millis(ms));
         let new = fields.finish(|| {
             Some(NewClient {
                 workspace: workspace?,
@@ -40,8 +37,8 @@ impl Clients for Services {
                 credentials,
                 login,
                 networks,
-                min_lifetime: millis(request.min_lifetime_ms),
-                lifetime: millis(request.lifetime_ms),
+                min_lifetime: duration(request.min_lifetime_ms),
+                lifetime: duration(request.lifetime_ms),
             })
         })?;
         let written = self.operations.create_client(&call, new).await?;
@@ -74,14 +71,10 @@ impl Clients for Services {
         request: Request<v1::ListClientsRequest>,
     ) -> Result<Response<v1::ListClientsResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace_or_all(&request.workspace, request.all_workspaces);
-        let after = page::decode(&mut fields, &request.page_token);
-        let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = PageRequest::new(after, request.page_size);
-        let list = self
-            .operations
-            .list::<OAuthClient>(&call, workspace.as_ref(), page)?;
+        let (token, size) = (&request.page_token, request.page_size);
+        let (workspace, page) =
+            page::request(&request.workspace, request.all_workspaces, token, size)?;
+        let list = self.operations.list(&call, workspace.as_ref(), page)?;
         let now = self.operations.replica.now();
         let clients = list.items.iter();
         Ok(Response::new(v1::ListClientsResponse {
@@ -153,14 +146,6 @@ fn credentials(
     given.iter().enumerate().filter_map(decode).collect()
 }
 
-fn networks(fields: &mut RequestValidator, given: &[String]) -> Vec<IpNetwork> {
-    fields.count("networks", given.len(), limit::NETWORKS);
-    let networks = given.iter().enumerate();
-    networks
-        .filter_map(|(i, text)| fields.parse(format!("networks[{i}]"), text))
-        .collect()
-}
-
 fn login(fields: &mut RequestValidator, given: NewLogin) -> ClientAuthMethod {
     match given {
         NewLogin::PublicKey(v1::PublicKeyLogin { keys, audience }) => {
@@ -201,13 +186,9 @@ fn login(fields: &mut RequestValidator, given: NewLogin) -> ClientAuthMethod {
 
 /// Decodes the identity tokens that a client or a sandbox may use.
 pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) -> IdentityRule {
-    let v1::IdentityLogin {
-        issuer,
-        audience,
-        claims,
-    } = given;
-    fields.text("identity.issuer", &issuer, limit::TEXT);
-    fields.text("identity.audience", &audience, limit::TEXT);
+    let claims = given.claims;
+    fields.text("identity.issuer", &given.issuer, limit::TEXT);
+    fields.text("identity.audience", &given.audience, limit::TEXT);
     fields.count("identity.claims", claims.len(), limit::CLAIMS);
     if claims.is_empty() {
         // Every workload of the platform would be accepted.
@@ -223,8 +204,8 @@ pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) 
         }
     }
     IdentityRule {
-        issuer,
-        audience,
+        issuer: given.issuer,
+        audience: given.audience,
         claims,
     }
 }

@@ -13,7 +13,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::{Services, encode, open};
+use crate::error;
 use crate::operations::cluster::{ClusterStatus, backup_failed};
+use crate::replica_state::ReplicaState;
 use crate::validate::RequestValidator;
 
 /// Pieces of a backup that wait to be sent, of about a megabyte each.
@@ -29,14 +31,8 @@ impl Cluster for Services {
         let status = self
             .operations
             .cluster_status(&call, request.consistent, request.state_hash);
-        let status = status.await?;
         let replica = &self.operations.replica;
-        Ok(Response::new(v1::GetClusterStatusResponse {
-            staleness_ms: replica.view.staleness().map(millis),
-            server_time_ms: replica.date().0,
-            version: replica.limits.version.to_owned(),
-            ..encode_status(&status)
-        }))
+        Ok(Response::new(encode_status(&status.await?, replica)))
     }
 
     async fn remove_replica(
@@ -44,11 +40,11 @@ impl Cluster for Services {
         request: Request<v1::RemoveReplicaRequest>,
     ) -> Result<Response<v1::RemoveReplicaResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
         if request.replica == 0 {
-            fields.problem("replica", "must be the id of a replica, which starts at 1");
+            let problem = "must be the id of a replica, which starts at 1";
+            return Err(error::invalid_field("replica", problem).into());
         }
-        let replica = fields.finish(|| Some(ReplicaId(request.replica)))?;
+        let replica = ReplicaId(request.replica);
         let removed = self.operations.remove_replica(&call, replica).await?;
         Ok(Response::new(v1::RemoveReplicaResponse { removed }))
     }
@@ -115,7 +111,7 @@ impl Cluster for Services {
     }
 }
 
-fn encode_status(status: &ClusterStatus) -> v1::GetClusterStatusResponse {
+fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClusterStatusResponse {
     let (state, raft) = (&status.state, &status.raft);
     let mut owned: BTreeMap<ReplicaId, u32> = BTreeMap::new();
     for assignment in state.shards.values() {
@@ -129,7 +125,7 @@ fn encode_status(status: &ClusterStatus) -> v1::GetClusterStatusResponse {
             api_address: member.api_address.clone(),
             joined_at_ms: member.joined_at.0,
             voter: raft.voters.contains(&member.id),
-            session: peer.session.map(|s| s.to_string()).unwrap_or_default(),
+            session: encode::text(peer.session),
             lag: peer.lag,
             last_heard_ms: peer.last_contact.map(millis),
             shards: owned.get(&member.id).copied().unwrap_or_default(),
@@ -148,8 +144,8 @@ fn encode_status(status: &ClusterStatus) -> v1::GetClusterStatusResponse {
     let settings = state.meta.settings.as_ref();
     let shards = settings.map_or(0, |s| u32::from(s.shards));
     v1::GetClusterStatusResponse {
-        replica: status.replica.0,
-        session: status.session.to_string(),
+        replica: replica.id().0,
+        session: replica.view.identity().1.to_string(),
         role: encode::role(raft.role).into(),
         term: raft.term,
         leader: raft.leader.map(|id| id.0),
@@ -162,28 +158,23 @@ fn encode_status(status: &ClusterStatus) -> v1::GetClusterStatusResponse {
         placement_version: state.meta.placement_version,
         unowned_shards: shards.saturating_sub(owned.values().sum()),
         counts: Some(v1::Counts {
-            providers: count(state.providers.len()),
-            credentials: count(state.credentials.len()),
-            tickets: count(state.ticketed().count()),
-            routes: count(state.routes.len()),
-            sandboxes: count(state.sandboxes.len()),
+            providers: state.providers.len() as u64,
+            credentials: state.credentials.len() as u64,
+            tickets: state.ticketed().count() as u64,
+            routes: state.routes.len() as u64,
+            sandboxes: state.sandboxes.len() as u64,
         }),
-        state_hash: status
-            .state_hash
-            .map(|hash| format!("{hash:016x}"))
-            .unwrap_or_default(),
+        state_hash: encode::text(status.state_hash.map(|hash| format!("{hash:016x}"))),
         chosen_voters: state.meta.voters.iter().map(|id| id.0).collect(),
         tolerated_failures: raft
             .tolerated_failures
             .map(|n| u32::try_from(n).unwrap_or(u32::MAX)),
-        ..Default::default()
+        staleness_ms: replica.view.staleness().map(millis),
+        server_time_ms: replica.date().0,
+        version: replica.limits.version.to_owned(),
     }
 }
 
 fn standby_reason(voters: usize, health: Option<VoterHealth>) -> String {
     why_standby(voters, health.unwrap_or(VoterHealth::Silent)).to_owned()
-}
-
-fn count(n: usize) -> u64 {
-    u64::try_from(n).unwrap_or(u64::MAX)
 }

@@ -5,7 +5,7 @@ use evermint_core::audit::{AuditEvent, AuditRecord, Link, MintEnd};
 use evermint_core::credential::{
     Credential, Doubt, LostMint, Phase, Reason, Refresh, Ticket, Verdict,
 };
-use evermint_core::id::{Name, ProviderId};
+use evermint_core::id::ProviderId;
 use evermint_core::material_expiry;
 use evermint_core::provider::{Provider, Route, Sandbox};
 use evermint_core::revocation::{self, Revocation, Stage, Target};
@@ -19,6 +19,11 @@ use evermint_protocol::voters::VoterHealth;
 use super::clients::encode_identity;
 use crate::bundle::encode::verdict;
 use crate::ports::MemberRole;
+
+/// An optional value as text, which is empty without a value.
+pub(crate) fn text(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
 
 fn reason(reason: Reason) -> v1::Reason {
     match reason {
@@ -91,11 +96,7 @@ pub(crate) fn route(state: &State, route: &Route) -> v1::Route {
         workspace: route.workspace.to_string(),
         name: route.name.to_string(),
         provider: provider_name(state, route.provider),
-        credential_key: route
-            .credential
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+        credential_key: text(route.credential.as_ref()),
         model: route.model.clone(),
         timeout_secs: route.timeout_secs,
         version: route.version,
@@ -125,12 +126,7 @@ fn date(state: &State) -> impl Fn(UnixMs) -> u64 {
 
 /// The name of a provider; empty if it is deleted.
 fn provider_name(state: &State, id: ProviderId) -> String {
-    let name = |p: &Provider| Name::to_string(&p.name);
-    state
-        .providers
-        .get(&id)
-        .map(|p| name(p))
-        .unwrap_or_default()
+    text(state.providers.get(&id).map(|p| &p.name))
 }
 
 /// Cause and remedy when a pushed value is overdue.
@@ -179,7 +175,11 @@ pub(crate) fn refresh(
         verdict: verdict(current).into(),
         cause,
         remedy,
-        since_ms: date(since(credential, refresh, now)),
+        since_ms: date(match (current, value.and_then(|v| v.expires_at)) {
+            // Expiry has no log entry.
+            (Verdict::Expired, Some(end)) => end,
+            _ => health.since,
+        }),
         strategy: config.strategy.to_string(),
         token_url: config.token_url.clone(),
         scopes: config.scopes.clone(),
@@ -225,7 +225,7 @@ pub(crate) fn refresh(
 pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocation {
     use v1::revocation::State as Stated;
     let date = date(state);
-    let common = v1::Revocation {
+    let mut encoded = v1::Revocation {
         provider: revocation.provider.to_string(),
         credential_key: revocation.id.credential.key.to_string(),
         position: revocation.id.asked.0,
@@ -234,36 +234,25 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
         ..Default::default()
     };
     match &revocation.stage {
-        Stage::Open(work) => v1::Revocation {
-            state: Stated::Open.into(),
-            tries: work.tries,
-            cause: work.cause.clone(),
-            due_at_ms: Some(date(work.next_at())),
-            ..common
-        },
-        Stage::Ended(ended) => v1::Revocation {
-            state: match &ended.end {
+        Stage::Open(work) => {
+            encoded.set_state(Stated::Open);
+            encoded.tries = work.tries;
+            encoded.cause = work.cause.clone();
+            encoded.due_at_ms = Some(date(work.next_at()));
+        }
+        Stage::Ended(ended) => {
+            encoded.set_state(match &ended.end {
                 revocation::End::Told => Stated::Revoked,
                 revocation::End::NotTold(_) => Stated::NotRevoked,
                 revocation::End::Needless => Stated::EndedByItself,
-            }
-            .into(),
-            tries: ended.tries,
-            cause: ended.end.cause().to_owned(),
-            ended_at_ms: Some(date(ended.at)),
-            ended_position: ended.position.0,
-            ..common
-        },
+            });
+            encoded.tries = ended.tries;
+            encoded.cause = ended.end.cause().to_owned();
+            encoded.ended_at_ms = Some(date(ended.at));
+            encoded.ended_position = ended.position.0;
+        }
     }
-}
-
-/// Returns when the verdict became true. Expiry has no log entry.
-fn since(credential: &Credential, refresh: &Refresh, now: UnixMs) -> UnixMs {
-    let end = credential.value.as_ref().and_then(|v| v.expires_at);
-    match (credential.verdict(now), end) {
-        (Verdict::Expired, Some(end)) => end,
-        _ => refresh.health.since,
-    }
+    encoded
 }
 
 fn material_names(refresh: &Refresh) -> Vec<String> {

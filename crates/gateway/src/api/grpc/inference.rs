@@ -6,7 +6,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::inference_server::Inference;
 use tonic::{Request, Response, Status};
 
-use super::{Services, encode, open};
+use super::{Services, encode, named, open};
 use crate::operations::page::PageRequest;
 use crate::operations::routes::NewRoute;
 use crate::validate::RequestValidator;
@@ -25,16 +25,11 @@ impl Inference for Services {
         let (call, request) = open(request)?;
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
-        let name = route_name(&mut fields, &request.name);
+        let name = fields.parse("name", route_name(&request.name));
         let provider = fields.parse("provider", &request.provider);
         let credential = fields.optional("credential_key", &request.credential_key);
         fields.text("model", &request.model, limit::MODEL);
-        if request.timeout_secs > TIMEOUT_MAX_SECS {
-            fields.problem(
-                "timeout_secs",
-                format_args!("must be at most {TIMEOUT_MAX_SECS}"),
-            );
-        }
+        fields.at_most("timeout_secs", request.timeout_secs, TIMEOUT_MAX_SECS);
         let (workspace, new) = fields.finish(|| {
             let new = NewRoute {
                 name: name?,
@@ -59,10 +54,7 @@ impl Inference for Services {
         request: Request<v1::GetRouteRequest>,
     ) -> Result<Response<v1::GetRouteResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let name = route_name(&mut fields, &request.name);
-        let (workspace, name) = fields.finish(|| Some((workspace?, name?)))?;
+        let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let found = self
             .operations
             .route(&call, workspace, name, request.consistent);
@@ -87,7 +79,7 @@ impl Inference for Services {
         let routes = list.items.iter();
         Ok(Response::new(v1::ListRoutesResponse {
             routes: routes.map(|r| encode::route(&list.state, r)).collect(),
-            next_page_token: list.next.map(|name| name.to_string()).unwrap_or_default(),
+            next_page_token: encode::text(list.next),
         }))
     }
 
@@ -96,10 +88,7 @@ impl Inference for Services {
         request: Request<v1::DeleteRouteRequest>,
     ) -> Result<Response<v1::DeleteRouteResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let name = route_name(&mut fields, &request.name);
-        let (workspace, name) = fields.finish(|| Some((workspace?, name?)))?;
+        let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let written = self.operations.delete_route(&call, workspace, name).await?;
         Ok(Response::new(v1::DeleteRouteResponse {
             deleted: written.result,
@@ -108,7 +97,7 @@ impl Inference for Services {
     }
 }
 
-/// Decodes the name of a route; an empty one means the default route.
-fn route_name(fields: &mut RequestValidator, text: &str) -> Option<Name> {
-    fields.parse("name", if text.is_empty() { DEFAULT_ROUTE } else { text })
+/// An empty name means the default route.
+fn route_name(text: &str) -> &str {
+    if text.is_empty() { DEFAULT_ROUTE } else { text }
 }

@@ -17,6 +17,7 @@ pub(crate) mod status;
 mod tokens;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use evermint_core::id::{Name, Workspace};
 use tonic::{Request, Status};
@@ -37,6 +38,11 @@ fn open<T>(mut request: Request<T>) -> Result<(Call, T), Status> {
     let call = request.extensions_mut().remove::<Call>();
     let call = call.ok_or_else(|| error::internal("the call was not authenticated"))?;
     Ok((call, request.into_inner()))
+}
+
+/// Decodes a duration for which 0 means the default.
+fn duration(ms: u64) -> Option<Duration> {
+    (ms != 0).then(|| Duration::from_millis(ms))
 }
 
 /// Decodes the workspace and the name of an object.

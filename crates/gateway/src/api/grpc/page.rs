@@ -1,8 +1,10 @@
 //! Page tokens of lists that are ordered by age.
 
+use evermint_core::id::Workspace;
 use evermint_core::time::UnixMs;
 
-use crate::operations::page::Age;
+use crate::error::Error;
+use crate::operations::page::{Age, PageRequest};
 use crate::validate::RequestValidator;
 
 /// Encodes where the next page begins; empty after the last page.
@@ -11,8 +13,27 @@ pub(super) fn token(next: Option<Age>) -> String {
         .unwrap_or_default()
 }
 
+/// Decodes the request for a list. No workspace means all of them.
+pub(super) fn request(
+    workspace: &str,
+    all_workspaces: bool,
+    token: &str,
+    size: u32,
+) -> Result<(Option<Workspace>, PageRequest), Error> {
+    let mut fields = RequestValidator::default();
+    if all_workspaces && !workspace.is_empty() {
+        fields.problem("workspace", "must be empty with all_workspaces");
+    }
+    let workspace = match all_workspaces {
+        true => Some(None),
+        false => fields.workspace(workspace).map(Some),
+    };
+    let after = decode(&mut fields, token);
+    fields.finish(|| Some((workspace?, PageRequest::new(after?, size))))
+}
+
 /// Decodes a token; an empty one means the first page.
-pub(super) fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<Age>> {
+fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<Age>> {
     if token.is_empty() {
         return Some(None);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use evermint_core::id::ProfileId;
+use evermint_core::id::{ProfileId, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::{Scope, limit};
 use evermint_profiles::{Severity, write};
@@ -25,9 +25,7 @@ impl Profiles for Services {
         request: Request<v1::ListProfilesRequest>,
     ) -> Result<Response<v1::ListProfilesResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let workspace = fields.finish(|| workspace)?;
+        let workspace = workspace(&request.workspace)?;
         let profiles = self
             .operations
             .profiles(&call, &workspace, request.platform)?;
@@ -68,22 +66,12 @@ impl Profiles for Services {
             .operations
             .import_profiles(&call, scope, &texts)
             .await?;
-        let findings = findings.into_iter().map(encode_finding).collect();
-        Ok(Response::new(match written {
-            None => v1::ImportProfilesResponse {
-                findings,
-                ..Default::default()
-            },
-            Some(written) => v1::ImportProfilesResponse {
-                imported: true,
-                findings,
-                profiles: written
-                    .result
-                    .into_iter()
-                    .map(|custom| encode(&CatalogEntry::Custom(custom)))
-                    .collect(),
-                position: written.position.0,
-            },
+        let profiles = written.iter().flat_map(|written| &written.result);
+        Ok(Response::new(v1::ImportProfilesResponse {
+            imported: written.is_some(),
+            findings: findings.into_iter().map(encode_finding).collect(),
+            profiles: profiles.map(encode).collect(),
+            position: written.map_or(0, |written| written.position.0),
         }))
     }
 
@@ -99,20 +87,11 @@ impl Profiles for Services {
             .operations
             .update_profile(&call, scope, &texts, version)
             .await?;
-        let findings = findings.into_iter().map(encode_finding).collect();
-        Ok(Response::new(match written {
-            None => v1::UpdateProfileResponse {
-                findings,
-                ..Default::default()
-            },
-            Some(written) => v1::UpdateProfileResponse {
-                updated: true,
-                findings,
-                profile: written
-                    .result
-                    .map(|custom| encode(&CatalogEntry::Custom(custom))),
-                position: written.position.0,
-            },
+        Ok(Response::new(v1::UpdateProfileResponse {
+            updated: written.is_some(),
+            findings: findings.into_iter().map(encode_finding).collect(),
+            profile: written.as_ref().and_then(|w| w.result.as_ref()).map(encode),
+            position: written.map_or(0, |written| written.position.0),
         }))
     }
 
@@ -137,9 +116,7 @@ impl Profiles for Services {
         request: Request<v1::LintProfilesRequest>,
     ) -> Result<Response<v1::LintProfilesResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let workspace = fields.finish(|| workspace)?;
+        let workspace = workspace(&request.workspace)?;
         let texts = texts(request.texts)?;
         let reviewed = self
             .operations
@@ -151,10 +128,14 @@ impl Profiles for Services {
     }
 }
 
-fn scope(workspace: &str, platform: bool) -> Result<Scope, Error> {
+fn workspace(text: &str) -> Result<Workspace, Error> {
     let mut fields = RequestValidator::default();
-    let workspace = fields.workspace(workspace);
-    let workspace = fields.finish(|| workspace)?;
+    let workspace = fields.workspace(text);
+    fields.finish(|| workspace)
+}
+
+fn scope(name: &str, platform: bool) -> Result<Scope, Error> {
+    let workspace = workspace(name)?;
     Ok(match platform {
         true => Scope::Platform,
         false => Scope::Workspace(workspace),

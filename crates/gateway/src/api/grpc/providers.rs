@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use evermint_core::id::CredentialKey;
-use evermint_core::provider::{Provider, limit};
+use evermint_core::provider::limit;
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
@@ -13,7 +13,6 @@ use tonic::{Request, Response, Status};
 use super::refreshes::refresh_request;
 use super::{Services, encode, named, open, page};
 use crate::operations::Written;
-use crate::operations::page::PageRequest;
 use crate::operations::registration::{
     NewProvider, PlainValue, ProviderChanges, Registered, RegistrationOptions,
 };
@@ -64,16 +63,11 @@ impl Providers for Services {
         let (call, request) = open(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
         let consistent = request.consistent;
-        let (state, provider) = self
-            .operations
-            .get::<Provider>(&call, &workspace, &name, consistent)
-            .await?;
+        let found = self.operations.get(&call, &workspace, &name, consistent);
+        let (state, provider) = found.await?;
+        let now = self.operations.replica.now();
         Ok(Response::new(v1::GetProviderResponse {
-            provider: Some(encode::provider(
-                &state,
-                &provider,
-                self.operations.replica.now(),
-            )),
+            provider: Some(encode::provider(&state, &provider, now)),
             position: state.meta.position.0,
         }))
     }
@@ -83,14 +77,10 @@ impl Providers for Services {
         request: Request<v1::ListProvidersRequest>,
     ) -> Result<Response<v1::ListProvidersResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace_or_all(&request.workspace, request.all_workspaces);
-        let after = page::decode(&mut fields, &request.page_token);
-        let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = PageRequest::new(after, request.page_size);
-        let list = self
-            .operations
-            .list::<Provider>(&call, workspace.as_ref(), page)?;
+        let (token, size) = (&request.page_token, request.page_size);
+        let (workspace, page) =
+            page::request(&request.workspace, request.all_workspaces, token, size)?;
+        let list = self.operations.list(&call, workspace.as_ref(), page)?;
         let now = self.operations.replica.now();
         let providers = list.items.iter();
         Ok(Response::new(v1::ListProvidersResponse {
@@ -112,13 +102,13 @@ impl Providers for Services {
         fields.map("config", &request.config, limit::CONFIG);
         fields.count("delete_config", request.delete_config.len(), limit::CONFIG);
         let credentials = values(&mut fields, request.credentials);
-        let deleted = fields.keys("delete_credentials", request.delete_credentials.iter());
+        let deleted = fields.keys("delete_credentials", &request.delete_credentials);
         let changes = ProviderChanges {
             expected_version: request.expected_version,
             config: request.config,
             credentials,
             delete_config: request.delete_config,
-            delete_credentials: deleted.into_iter().collect(),
+            delete_credentials: deleted,
             expires_at: ends(&mut fields, &request.expires_at_ms),
             options: RegistrationOptions {
                 allow_long_lived: request.allow_long_lived,

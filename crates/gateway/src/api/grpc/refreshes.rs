@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use evermint_core::id::{CredentialKey, Name, Position, Workspace};
+use evermint_core::id::{CredentialKey, Name, Position, ReplicaId};
 use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::provider::limit;
 use evermint_core::secret::Secret;
@@ -16,10 +16,10 @@ use evermint_proto::v1::{rotate_credential_response, test_step};
 use tonic::{Request, Response, Status};
 
 use super::providers::expiry;
-use super::{Services, encode, open};
+use super::{Services, duration, encode, open};
 use crate::error::Error;
 use crate::operations::dry_run::{DryRun, DryRunOutcome, DryRunStep};
-use crate::operations::refreshes::{RotateRequest, RotationOutcome};
+use crate::operations::refreshes::{CredentialName, RotateRequest, RotationOutcome};
 use crate::validate::{RequestValidator, entry};
 
 /// Most scopes of a refresh.
@@ -88,7 +88,7 @@ impl Refreshes for Services {
         request: Request<v1::RotateCredentialRequest>,
     ) -> Result<Response<v1::RotateCredentialResponse>, Status> {
         let (call, request) = open(request)?;
-        let (workspace, provider, key) = credential(
+        let name = credential(
             &request.workspace,
             &request.provider,
             &request.credential_key,
@@ -97,14 +97,12 @@ impl Refreshes for Services {
             revoke_after: request.revoke_after_ms.map(Duration::from_millis),
             wait: Duration::from_millis(request.wait_ms),
         };
-        let rotated = self
-            .operations
-            .rotate_credential(&call, &workspace, &provider, key, how);
-        let rotated = rotated.await?;
-        let credential = rotated.state.credentials.get(&rotated.credential);
+        let rotated = self.operations.rotate_credential(&call, name, how).await?;
+        let (rotation, credential) = rotated.result;
+        let credential = rotated.state.credentials.get(&credential);
         let now = self.operations.replica.now();
         Ok(Response::new(v1::RotateCredentialResponse {
-            outcome: match rotated.rotation {
+            outcome: match rotation {
                 RotationOutcome::Minted => rotate_credential_response::Outcome::Minted,
                 RotationOutcome::Failed => rotate_credential_response::Outcome::Failed,
                 RotationOutcome::Due => rotate_credential_response::Outcome::Due,
@@ -120,14 +118,12 @@ impl Refreshes for Services {
         request: Request<v1::DeleteRefreshRequest>,
     ) -> Result<Response<v1::DeleteRefreshResponse>, Status> {
         let (call, request) = open(request)?;
-        let (workspace, provider, key) = credential(
+        let name = credential(
             &request.workspace,
             &request.provider,
             &request.credential_key,
         )?;
-        let written =
-            self.operations
-                .delete_refresh(&call, &workspace, &provider, key, request.revoke);
+        let written = self.operations.delete_refresh(&call, name, request.revoke);
         let written = written.await?;
         Ok(Response::new(v1::DeleteRefreshResponse {
             deleted: written.result,
@@ -163,25 +159,17 @@ impl Refreshes for Services {
         request: Request<v1::TestCredentialRequest>,
     ) -> Result<Response<v1::TestCredentialResponse>, Status> {
         let (call, request) = open(request)?;
-        let (workspace, provider, key) = credential(
+        let name = credential(
             &request.workspace,
             &request.provider,
             &request.credential_key,
         )?;
-        let timeout = (request.timeout_ms != 0).then(|| Duration::from_millis(request.timeout_ms));
-        let run = self.operations.test_credential(
-            &call,
-            &workspace,
-            &provider,
-            key,
-            timeout,
-            request.explain,
-        );
-        let run = run.await?;
-        Ok(Response::new(v1::TestCredentialResponse {
-            replica: self.operations.replica.id().0,
-            ..dry_run(run)
-        }))
+        let timeout = duration(request.timeout_ms);
+        let run = self
+            .operations
+            .test_credential(&call, name, timeout, request.explain);
+        let replica = self.operations.replica.id();
+        Ok(Response::new(dry_run(run.await?, replica)))
     }
 
     async fn get_unread_response(
@@ -189,15 +177,12 @@ impl Refreshes for Services {
         request: Request<v1::GetUnreadResponseRequest>,
     ) -> Result<Response<v1::GetUnreadResponseResponse>, Status> {
         let (call, request) = open(request)?;
-        let (workspace, provider, key) = credential(
+        let name = credential(
             &request.workspace,
             &request.provider,
             &request.credential_key,
         )?;
-        let read = self
-            .operations
-            .unread_response(&call, &workspace, &provider, key);
-        let (ticket, body) = read.await?;
+        let (ticket, body) = self.operations.unread_response(&call, name).await?;
         Ok(Response::new(v1::GetUnreadResponseResponse {
             ticket: ticket.to_string(),
             body: body.expose().to_vec().into(),
@@ -205,7 +190,7 @@ impl Refreshes for Services {
     }
 }
 
-fn dry_run(run: DryRun) -> v1::TestCredentialResponse {
+fn dry_run(run: DryRun, replica: ReplicaId) -> v1::TestCredentialResponse {
     let step = |step: DryRunStep| v1::TestStep {
         name: step.name.to_owned(),
         outcome: match step.outcome {
@@ -219,8 +204,8 @@ fn dry_run(run: DryRun) -> v1::TestCredentialResponse {
     };
     v1::TestCredentialResponse {
         steps: run.steps.into_iter().map(step).collect(),
-        strategy: run.strategy.map(|s| s.to_string()).unwrap_or_default(),
-        replica: 0,
+        strategy: encode::text(run.strategy),
+        replica: replica.0,
         request: run.request,
         mint: run.minted.map(|minted| v1::TestMint {
             lifetime_ms: minted.lifetime.map(millis),
@@ -229,16 +214,18 @@ fn dry_run(run: DryRun) -> v1::TestCredentialResponse {
     }
 }
 
-fn credential(
-    workspace: &str,
-    provider: &str,
-    key: &str,
-) -> Result<(Workspace, Name, CredentialKey), Error> {
+fn credential(workspace: &str, provider: &str, key: &str) -> Result<CredentialName, Error> {
     let mut fields = RequestValidator::default();
     let workspace = fields.workspace(workspace);
     let provider = fields.parse("provider", provider);
     let key = fields.parse("credential_key", key);
-    fields.finish(|| Some((workspace?, provider?, key?)))
+    fields.finish(|| {
+        Some(CredentialName {
+            workspace: workspace?,
+            provider: provider?,
+            key: key?,
+        })
+    })
 }
 
 /// Decodes the settings of a refresh, without the provider.
@@ -367,25 +354,17 @@ fn replay(
 ) -> Option<ReplayPolicy> {
     let policy = policy?;
     let grace_ms = policy.grace_ms;
-    match ReplayKind::try_from(policy.kind) {
+    let (field, problem) = match ReplayKind::try_from(policy.kind) {
         Ok(ReplayKind::Grace) if (1..=TIME_MAX_MS).contains(&grace_ms) => {
-            Some(ReplayPolicy::Grace(grace_ms))
+            return Some(ReplayPolicy::Grace(grace_ms));
         }
-        Ok(ReplayKind::Grace) => {
-            let problem = format_args!("must be 1 to {TIME_MAX_MS}");
-            fields.problem("replay.grace_ms", problem);
-            None
-        }
-        Ok(_) if grace_ms != 0 => {
-            fields.problem("replay.grace_ms", "is only for KIND_GRACE");
-            None
-        }
-        Ok(ReplayKind::Safe) => Some(ReplayPolicy::Safe),
-        Ok(ReplayKind::Strict) => Some(ReplayPolicy::Strict),
-        Ok(ReplayKind::Unspecified) => None,
-        Err(_) => {
-            fields.problem("replay.kind", "is not known");
-            None
-        }
-    }
+        Ok(ReplayKind::Grace) => ("replay.grace_ms", format!("must be 1 to {TIME_MAX_MS}")),
+        Ok(_) if grace_ms != 0 => ("replay.grace_ms", "is only for KIND_GRACE".to_owned()),
+        Ok(ReplayKind::Safe) => return Some(ReplayPolicy::Safe),
+        Ok(ReplayKind::Strict) => return Some(ReplayPolicy::Strict),
+        Ok(ReplayKind::Unspecified) => return None,
+        Err(_) => ("replay.kind", "is not known".to_owned()),
+    };
+    fields.problem(field, problem);
+    None
 }

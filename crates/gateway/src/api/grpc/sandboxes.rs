@@ -1,6 +1,5 @@
 //! `evermint.v1.Sandboxes`.
 
-use evermint_core::id::{Name, Workspace};
 use evermint_core::provider::{Sandbox, limit};
 use evermint_proto::v1;
 use evermint_proto::v1::sandboxes_server::Sandboxes;
@@ -9,7 +8,7 @@ use tonic::{Request, Response, Status};
 use super::clients::identity;
 use super::{Services, encode, named, open, page};
 use crate::error::Error;
-use crate::operations::page::PageRequest;
+use crate::operations::sandboxes::Attachment;
 use crate::validate::RequestValidator;
 
 #[tonic::async_trait]
@@ -22,11 +21,7 @@ impl Sandboxes for Services {
         let mut fields = RequestValidator::default();
         let workspace = fields.workspace(&request.workspace);
         let name = fields.parse("name", &request.name);
-        fields.count("providers", request.providers.len(), limit::ATTACHED);
-        let providers = request.providers.iter().enumerate();
-        let providers: Vec<Name> = providers
-            .filter_map(|(i, name)| fields.parse(format!("providers[{i}]"), name))
-            .collect();
+        let providers = fields.list("providers", &request.providers, limit::ATTACHED);
         let identity = request.identity.map(|given| identity(&mut fields, given));
         let (workspace, name) = fields.finish(|| Some((workspace?, name?)))?;
         let written = self
@@ -61,14 +56,10 @@ impl Sandboxes for Services {
         request: Request<v1::ListSandboxesRequest>,
     ) -> Result<Response<v1::ListSandboxesResponse>, Status> {
         let (call, request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace_or_all(&request.workspace, request.all_workspaces);
-        let after = page::decode(&mut fields, &request.page_token);
-        let (workspace, after) = fields.finish(|| Some((workspace?, after?)))?;
-        let page = PageRequest::new(after, request.page_size);
-        let list = self
-            .operations
-            .list::<Sandbox>(&call, workspace.as_ref(), page)?;
+        let (token, size) = (&request.page_token, request.page_size);
+        let (workspace, page) =
+            page::request(&request.workspace, request.all_workspaces, token, size)?;
+        let list = self.operations.list(&call, workspace.as_ref(), page)?;
         let sandboxes = list.items.iter();
         Ok(Response::new(v1::ListSandboxesResponse {
             sandboxes: sandboxes.map(|s| encode::sandbox(&list.state, s)).collect(),
@@ -95,12 +86,9 @@ impl Sandboxes for Services {
         request: Request<v1::AttachProviderRequest>,
     ) -> Result<Response<v1::AttachProviderResponse>, Status> {
         let (call, request) = open(request)?;
-        let (workspace, sandbox, provider) =
-            pair(&request.workspace, &request.sandbox, &request.provider)?;
+        let pair = pair(&request.workspace, &request.sandbox, &request.provider)?;
         let version = request.expected_version;
-        let written = self
-            .operations
-            .attach_provider(&call, &workspace, &sandbox, &provider, version);
+        let written = self.operations.attach_provider(&call, &pair, version);
         let written = written.await?;
         let (sandbox, attached) = &written.result;
         Ok(Response::new(v1::AttachProviderResponse {
@@ -115,12 +103,9 @@ impl Sandboxes for Services {
         request: Request<v1::DetachProviderRequest>,
     ) -> Result<Response<v1::DetachProviderResponse>, Status> {
         let (call, request) = open(request)?;
-        let (workspace, sandbox, provider) =
-            pair(&request.workspace, &request.sandbox, &request.provider)?;
+        let pair = pair(&request.workspace, &request.sandbox, &request.provider)?;
         let version = request.expected_version;
-        let written = self
-            .operations
-            .detach_provider(&call, &workspace, &sandbox, &provider, version);
+        let written = self.operations.detach_provider(&call, &pair, version);
         let written = written.await?;
         let (sandbox, detached) = &written.result;
         Ok(Response::new(v1::DetachProviderResponse {
@@ -132,10 +117,16 @@ impl Sandboxes for Services {
 }
 
 /// Decodes the names of a sandbox and a provider.
-fn pair(workspace: &str, sandbox: &str, provider: &str) -> Result<(Workspace, Name, Name), Error> {
+fn pair(workspace: &str, sandbox: &str, provider: &str) -> Result<Attachment, Error> {
     let mut fields = RequestValidator::default();
     let workspace = fields.workspace(workspace);
     let sandbox = fields.parse("sandbox", sandbox);
     let provider = fields.parse("provider", provider);
-    fields.finish(|| Some((workspace?, sandbox?, provider?)))
+    fields.finish(|| {
+        Some(Attachment {
+            workspace: workspace?,
+            sandbox: sandbox?,
+            provider: provider?,
+        })
+    })
 }

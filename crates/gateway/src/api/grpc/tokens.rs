@@ -69,10 +69,7 @@ impl SandboxTokens for Services {
 impl RequestValidator {
     /// A lifetime of at most `max`; 0 means the default.
     pub(super) fn lifetime(&mut self, field: &str, secs: u64, max: Duration) -> Option<Duration> {
-        if secs > max.as_secs() {
-            let max = max.as_secs();
-            self.problem(field, format_args!("must be at most {max}"));
-        }
+        self.at_most(field, secs, max.as_secs());
         (secs != 0).then(|| Duration::from_secs(secs))
     }
 

@@ -91,13 +91,9 @@ async fn answer(
     head: &Parts,
 ) -> Result<Response, Error> {
     let mut fields = RequestValidator::default();
-    let parameters = match Query::<Parameters>::try_from_uri(&head.uri) {
-        Ok(Query(parameters)) => Some(parameters),
-        Err(problem) => {
-            fields.problem("query", problem.body_text());
-            None
-        }
-    };
+    let query = Query::<Parameters>::try_from_uri(&head.uri);
+    let query = query.map_err(|problem| fields.problem("query", problem.body_text()));
+    let parameters = query.ok().map(|query| query.0);
     let given = parameters.as_ref().map_or("", |p| &p.workspace);
     let workspace = fields.optional("workspace", given);
     let provider = fields.optional("provider", &names.provider);

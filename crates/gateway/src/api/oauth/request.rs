@@ -10,8 +10,9 @@ use url::form_urlencoded;
 
 use crate::auth::authenticate::Credentials;
 use crate::auth::client::ClientLogin;
-use crate::error::{self, Error};
+use crate::error::{self, Error, invalid_field};
 use crate::operations::live_tokens::TokenName;
+use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
 pub(super) const CLIENT_CREDENTIALS: &str = "client_credentials";
@@ -135,26 +136,18 @@ impl TokenRequest {
             Some(CLIENT_CREDENTIALS) => client_login(form, connection)?,
             Some(TOKEN_EXCHANGE) => subject(form)?,
             Some(_) => {
-                return Err(error::unsupported_grant_type(
+                return Err(error::new(
+                    Reason::UnsupportedGrantType,
                     "grant_type must be client_credentials or \
                      urn:ietf:params:oauth:grant-type:token-exchange",
                 ));
             }
-            None => return Err(invalid("grant_type", "is missing")),
+            None => return Err(invalid_field("grant_type", "is missing")),
         };
         Ok(Self {
             login,
             name: name(form)?,
         })
-    }
-}
-
-fn invalid(field: &str, problem: &str) -> Error {
-    let mut fields = RequestValidator::default();
-    fields.problem(field, problem);
-    match fields.finish(|| None::<()>) {
-        Err(error) => error,
-        Ok(()) => error::internal("a request with a problem was accepted"),
     }
 }
 
@@ -169,11 +162,11 @@ fn client_login(form: &Form, connection: &Credentials) -> Result<ClientLogin, Er
         (Some((id, secret)), None, None) => Ok(ClientLogin::Secret { id, secret }),
         (None, Some(secret), None) => match id {
             Some(id) => Ok(ClientLogin::Secret { id, secret }),
-            None => Err(invalid("client_id", "is missing")),
+            None => Err(invalid_field("client_id", "is missing")),
         },
         (None, None, Some(token)) => match form.text("client_assertion_type") {
             Some(JWT_BEARER) => Ok(ClientLogin::Assertion { id, token }),
-            Some(_) | None => Err(invalid(
+            Some(_) | None => Err(invalid_field(
                 "client_assertion_type",
                 "must be urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
             )),
@@ -184,7 +177,7 @@ fn client_login(form: &Form, connection: &Credentials) -> Result<ClientLogin, Er
                 "the client did not authenticate; send client_id and client_secret",
             )),
         },
-        _ => Err(invalid("client", "authenticates by several methods")),
+        _ => Err(invalid_field("client", "authenticates by several methods")),
     }
 }
 
@@ -192,14 +185,14 @@ fn client_login(form: &Form, connection: &Credentials) -> Result<ClientLogin, Er
 fn subject(form: &Form) -> Result<ClientLogin, Error> {
     let kind = form.text("subject_token_type");
     if !kind.is_some_and(|kind| SUBJECT_TOKENS.contains(&kind)) {
-        return Err(invalid(
+        return Err(invalid_field(
             "subject_token_type",
             "must be urn:ietf:params:oauth:token-type:jwt",
         ));
     }
     let wanted = form.text("requested_token_type");
     if wanted.is_some_and(|kind| kind != ACCESS_TOKEN) {
-        return Err(invalid(
+        return Err(invalid_field(
             "requested_token_type",
             "must be urn:ietf:params:oauth:token-type:access_token",
         ));
@@ -208,7 +201,7 @@ fn subject(form: &Form) -> Result<ClientLogin, Error> {
     Ok(ClientLogin::Identity {
         id: form.text("client_id").map(str::to_owned),
         workspace: None,
-        token: token.ok_or_else(|| invalid("subject_token", "is missing"))?,
+        token: token.ok_or_else(|| invalid_field("subject_token", "is missing"))?,
     })
 }
 
@@ -218,10 +211,7 @@ fn name(form: &Form) -> Result<TokenName, Error> {
         return Ok(TokenName::default());
     };
     let text = text.split_once(TOKEN_URL).map_or(text, |(_, name)| name);
-    let (provider, key) = match text.split_once('/') {
-        Some((provider, key)) => (provider, key),
-        None => (text, ""),
-    };
+    let (provider, key) = text.split_once('/').unwrap_or((text, ""));
     let mut fields = RequestValidator::default();
     let provider = fields.parse(field, provider);
     let key = fields.optional(field, key);
