@@ -35,12 +35,9 @@ impl Cipher {
         // Allocate the full length: a buffer that grows leaves plaintext in freed memory.
         let mut buffer = Vec::with_capacity(clear.len() + AES_256_GCM_SIV.tag_len());
         buffer.extend_from_slice(clear);
+        let unique = Nonce::assume_unique_for_key(nonce);
         self.0
-            .seal_in_place_append_tag(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(aad),
-                &mut buffer,
-            )
+            .seal_in_place_append_tag(unique, Aad::from(aad), &mut buffer)
             .expect("values are far below the cipher's limit of 64 GiB");
         Ok((nonce, buffer))
     }
@@ -52,16 +49,10 @@ impl Cipher {
         sealed: &[u8],
     ) -> Result<Zeroizing<Vec<u8>>, Forged> {
         let mut buffer = Zeroizing::new(sealed.to_vec());
-        let clear = self
-            .0
-            .open_in_place(
-                Nonce::assume_unique_for_key(nonce),
-                Aad::from(aad),
-                &mut buffer,
-            )
-            .map_err(|_| Forged)?
-            .len();
-        buffer.truncate(clear);
+        let nonce = Nonce::assume_unique_for_key(nonce);
+        let clear = self.0.open_in_place(nonce, Aad::from(aad), &mut buffer);
+        let length = clear.map_err(|_| Forged)?.len();
+        buffer.truncate(length);
         Ok(buffer)
     }
 }

@@ -41,16 +41,8 @@ pub(crate) fn run(
         .process_group(0)
         .spawn()
         .map_err(|error| format!("cannot be started: {error}"))?;
-    let output = reader(child.stdout.take());
-    let complaints = reader(child.stderr.take());
-    let ended = end(&mut child, &output, &complaints, deadline);
-    if ended.is_err() {
-        kill(&mut child);
-    }
-    let (status, output, complaints) = ended?;
-    if output.len() > OUTPUT_MAX {
-        return Err(format!("printed more than {OUTPUT_MAX} bytes"));
-    }
+    let ended = end(&mut child, deadline);
+    let (status, output, complaints) = ended.inspect_err(|_| kill(&mut child))?;
     if !status.success() {
         let complaint = complaint(&complaints, &output);
         return Err(format!("failed ({status}): {complaint}"));
@@ -62,12 +54,8 @@ type Printed = Zeroizing<Vec<u8>>;
 type OutputReader = mpsc::Receiver<std::io::Result<Printed>>;
 
 /// Waits for the exit status and both outputs until the deadline.
-fn end(
-    child: &mut Child,
-    output: &OutputReader,
-    complaints: &OutputReader,
-    deadline: Instant,
-) -> Result<(ExitStatus, Printed, Printed), String> {
+fn end(child: &mut Child, deadline: Instant) -> Result<(ExitStatus, Printed, Printed), String> {
+    let (output, complaints) = (reader(child.stdout.take()), reader(child.stderr.take()));
     let late = || "did not exit in time and was killed".to_owned();
     let unread = |error| format!("failed while its output was read: {error}");
     let left = || deadline.saturating_duration_since(Instant::now());
@@ -104,11 +92,8 @@ fn reader(source: Option<impl Read + Send + 'static>) -> OutputReader {
 }
 
 fn kill(child: &mut Child) {
-    let id = i32::try_from(child.id()).ok();
-    if let Some(group) = id.and_then(Pid::from_raw) {
-        // The exit status was not collected yet, so the process id is still valid.
-        let _ = kill_process_group(group, Signal::KILL);
-    }
+    // The exit status was not collected yet, so the process id is still valid.
+    let _ = kill_process_group(Pid::from_child(child), Signal::KILL);
     let _ = child.wait();
 }
 

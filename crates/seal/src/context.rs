@@ -1,15 +1,15 @@
 //! Binds a sealed value to its place in the state.
 
-use std::fmt;
-
+use derive_more::Display;
 use evermint_core::id::{CredentialId, CredentialKey, InstallationId, SigningKeyId, TicketId};
 use evermint_core::keys::Place;
 
 /// The place for which a value is sealed. It cannot be opened for another place, so write access to
 /// the store does not allow to exchange secrets between objects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Display)]
 pub enum Context<'a> {
     /// One output of a credential.
+    #[display("output {output} of credential {credential}")]
     Value {
         /// The record that stores the output.
         credential: &'a CredentialId,
@@ -17,6 +17,7 @@ pub enum Context<'a> {
         output: &'a CredentialKey,
     },
     /// One item of a credential's secret material.
+    #[display("material {name:?} of credential {credential}")]
     Material {
         /// The record that stores the material.
         credential: &'a CredentialId,
@@ -24,23 +25,28 @@ pub enum Context<'a> {
         name: &'a str,
     },
     /// The result of a mint in the journal of its replica.
+    #[display("the journalled result of ticket {ticket}")]
     Journal {
         /// The mint's ticket.
         ticket: TicketId,
     },
     /// The private key that signs sandbox tokens.
+    #[display("signing key {id}")]
     SigningKey {
         /// The key's id.
         id: SigningKeyId,
     },
     /// The private key of the cluster CA.
+    #[display("the key of the certificate authority")]
     ClusterCa,
     /// The private key of a replica that has not joined a cluster yet, on its disk.
+    #[display("the key of joining replica {installation}")]
     JoinIdentity {
         /// The id of the replica's installation.
         installation: InstallationId,
     },
     /// A part of a backup file.
+    #[display("part {part} of the backup")]
     Backup {
         /// Its number, from 0.
         part: u64,
@@ -125,26 +131,6 @@ fn encode(parts: &[&[u8]]) -> Vec<u8> {
         bytes.extend_from_slice(part);
     }
     bytes
-}
-
-impl fmt::Display for Context<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Value { credential, output } => {
-                write!(f, "output {output} of credential {credential}")
-            }
-            Self::Material { credential, name } => {
-                write!(f, "material {name:?} of credential {credential}")
-            }
-            Self::Journal { ticket } => write!(f, "the journalled result of ticket {ticket}"),
-            Self::SigningKey { id } => write!(f, "signing key {id}"),
-            Self::ClusterCa => f.write_str("the key of the certificate authority"),
-            Self::JoinIdentity { installation } => {
-                write!(f, "the key of joining replica {installation}")
-            }
-            Self::Backup { part } => write!(f, "part {part} of the backup"),
-        }
-    }
 }
 
 #[cfg(test)]

@@ -183,18 +183,13 @@ impl Keyring {
         generate_data_key(&self.kek)
     }
 
-    /// Creates a data key and wraps it with the KEK of this name.
-    pub(crate) fn generate_under(&self, newest: DataKeyId, kek: &str) -> Result<WrappedKey, Error> {
-        generate_data_key(self.kek(newest, kek)?)
-    }
-
     /// Wraps an existing data key with the current KEK.
     pub(crate) fn rewrap(&self, id: DataKeyId, wrapped: &WrappedKey) -> Result<WrappedKey, Error> {
         wrap(&self.kek, &self.unwrap_bytes(id, wrapped)?)
     }
 
     /// Finds a KEK by name; `data_key` is for the error.
-    fn kek(&self, data_key: DataKeyId, name: &str) -> Result<&Kek, Error> {
+    pub(crate) fn kek(&self, data_key: DataKeyId, name: &str) -> Result<&Kek, Error> {
         let kek = self.keks().find(|kek| kek.name() == name);
         kek.ok_or_else(|| Error::WrongKek {
             data_key,

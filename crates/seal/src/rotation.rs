@@ -4,10 +4,10 @@
 //! that it replaces, so `apply` skips values that have changed.
 
 use evermint_core::keys::{self, Place, Resealed, Rewrapped};
-use evermint_core::secret::{DataKeyId, SealId, Sealed, WrappedKey};
+use evermint_core::secret::{DataKeyId, Sealed, WrappedKey};
 use evermint_core::state::State;
 
-use crate::{Context, Error, Keyring};
+use crate::{Context, Error, Keyring, generate_data_key};
 
 /// Creates the next data key, wrapped with the same KEK as the newest one.
 ///
@@ -15,7 +15,7 @@ use crate::{Context, Error, Keyring};
 /// [`Error::NoDataKey`] before the bootstrap; [`Error::WrongKek`] if the KEK is not available.
 pub fn next_data_key(keyring: &Keyring, state: &State) -> Result<(DataKeyId, WrappedKey), Error> {
     let (newest, under) = keys::newest(state).ok_or(Error::NoDataKey)?;
-    let wrapped = keyring.generate_under(newest, &under.kek)?;
+    let wrapped = generate_data_key(keyring.kek(newest, &under.kek)?)?;
     Ok((DataKeyId(newest.0 + 1), wrapped))
 }
 
@@ -24,19 +24,14 @@ pub fn next_data_key(keyring: &Keyring, state: &State) -> Result<(DataKeyId, Wra
 /// # Errors
 /// [`Error::WrongKek`] or [`Error::DamagedDataKey`] for the first key that cannot be unwrapped.
 pub fn rewrap(keyring: &Keyring, state: &State) -> Result<Vec<Rewrapped>, Error> {
-    let others = state
-        .data_keys
-        .iter()
-        .filter(|(_, wrapped)| wrapped.kek != keyring.kek_name());
-    others
-        .map(|(id, wrapped)| {
-            Ok(Rewrapped {
-                key: *id,
-                from: wrapped.nonce,
-                to: keyring.rewrap(*id, wrapped)?,
-            })
-        })
-        .collect()
+    let mut rewrapped = Vec::new();
+    for (&key, wrapped) in &state.data_keys {
+        if wrapped.kek != keyring.kek_name() {
+            let (from, to) = (wrapped.nonce, keyring.rewrap(key, wrapped)?);
+            rewrapped.push(Rewrapped { key, from, to });
+        }
+    }
+    Ok(rewrapped)
 }
 
 /// A secret that is sealed with an old data key.
@@ -71,11 +66,9 @@ impl Stale<'_> {
     pub fn reseal(self, keyring: &Keyring) -> Result<Resealed, Error> {
         let context = Context::from(&self.place);
         let clear = keyring.open(&context, self.sealed)?;
-        let to = keyring.seal(&context, &clear)?;
-        let from: SealId = self.sealed.id();
         Ok(Resealed {
-            from,
-            to,
+            from: self.sealed.id(),
+            to: keyring.seal(&context, &clear)?,
             place: self.place,
         })
     }

@@ -46,15 +46,11 @@ pub fn server_config(
 ) -> Result<ServerConfig, Error> {
     let verifier = |roots| WebPkiClientVerifier::builder_with_provider(roots, provider());
     let verifier = match clients {
-        ClientAuth::None => WebPkiClientVerifier::no_client_auth(),
-        ClientAuth::Optional(roots) => verifier(roots)
-            .allow_unauthenticated()
-            .build()
-            .map_err(|e| Error::Authorities(e.to_string()))?,
-        ClientAuth::Required(roots) => verifier(roots)
-            .build()
-            .map_err(|e| Error::Authorities(e.to_string()))?,
+        ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
+        ClientAuth::Optional(roots) => verifier(roots).allow_unauthenticated().build(),
+        ClientAuth::Required(roots) => verifier(roots).build(),
     };
+    let verifier = verifier.map_err(unusable)?;
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
@@ -98,14 +94,13 @@ pub fn trusting(
     identity: Option<Arc<CertifiedKey>>,
 ) -> Result<ClientConfigs, Error> {
     let mut roots = RootCertStore::empty();
-    match pem {
-        Some(pem) => {
-            for certificate in CertificateDer::pem_slice_iter(pem) {
-                let certificate = certificate.map_err(|e| unusable(&e))?;
-                roots.add(certificate).map_err(|e| unusable(&e))?;
-            }
+    if let Some(pem) = pem {
+        for certificate in CertificateDer::pem_slice_iter(pem) {
+            let certificate = certificate.map_err(unusable)?;
+            roots.add(certificate).map_err(unusable)?;
         }
-        None => roots = of_the_system(),
+    } else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     if roots.is_empty() {
         return Err(Error::Authorities(match pem {
@@ -113,24 +108,12 @@ pub fn trusting(
             None => "the operating system has none".to_owned(),
         }));
     }
+    let servers = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+    let config = client_config(servers.build().map_err(unusable)?, identity)?;
     // The receiver keeps its value after the sender is dropped.
-    Ok(watch::channel(Arc::new(trusts(roots, identity)?)).1)
+    Ok(watch::channel(Arc::new(config)).1)
 }
 
-fn of_the_system() -> RootCertStore {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots
-}
-
-fn trusts(
-    servers: RootCertStore,
-    identity: Option<Arc<CertifiedKey>>,
-) -> Result<ClientConfig, Error> {
-    let servers = WebPkiServerVerifier::builder_with_provider(servers.into(), provider());
-    client_config(servers.build().map_err(|e| unusable(&e))?, identity)
-}
-
-fn unusable(error: &dyn std::fmt::Display) -> Error {
+fn unusable(error: impl std::fmt::Display) -> Error {
     Error::Authorities(error.to_string())
 }

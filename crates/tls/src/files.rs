@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -36,7 +36,7 @@ pub struct ParsedFiles {
     pub identity: Arc<CertifiedKey>,
     /// The CA certificates.
     pub roots: Option<Arc<RootCertStore>>,
-    content: [u8; 32],
+    content: Digest,
 }
 
 impl Files {
@@ -48,10 +48,7 @@ impl Files {
         let (certificate, key) = (read(&self.certificate)?, read(&self.key)?);
         let ca = self.ca.as_deref().map(read).transpose()?;
         let mut content = Context::new(&SHA256);
-        for part in [Some(&certificate), Some(&key), ca.as_ref()]
-            .into_iter()
-            .flatten()
-        {
+        for part in [&certificate, &key].into_iter().chain(&ca) {
             content.update(&part.len().to_be_bytes());
             content.update(part);
         }
@@ -67,11 +64,7 @@ impl Files {
         Ok(ParsedFiles {
             identity: Arc::new(CertifiedKey::from_der(chain, key, &provider())?),
             roots,
-            content: content
-                .finish()
-                .as_ref()
-                .try_into()
-                .expect("SHA-256 has 32 bytes"),
+            content: content.finish(),
         })
     }
 }
@@ -83,7 +76,7 @@ pub async fn follow(files: Files, mut current: ParsedFiles, mut take: impl FnMut
     loop {
         tokio::time::sleep(RELOAD_EVERY).await;
         match files.read() {
-            Ok(material) if material.content != current.content => {
+            Ok(material) if material.content.as_ref() != current.content.as_ref() => {
                 take(&material);
                 current = material;
                 problem = None;

@@ -98,10 +98,8 @@ impl ConnectionLimiter {
             {
                 return Poll::Ready(Some(Ok(named)));
             }
-            let io = match ready!(Pin::new(&mut self.incoming).poll_next(cx)) {
-                Some(Ok(io)) => io,
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => return Poll::Ready(None),
+            let Some(io) = ready!(Pin::new(&mut self.incoming).poll_next(cx)?) else {
+                return Poll::Ready(None);
             };
             let Ok(peer) = io.peer_addr() else {
                 continue;
@@ -119,16 +117,11 @@ impl Stream for ConnectionLimiter {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            let (io, client) = match ready!(self.poll_accept(cx)) {
-                Some(Ok(accepted)) => accepted,
-                Some(Err(error)) => return Poll::Ready(Some(Err(error))),
-                None => return Poll::Ready(None),
+            let Some((io, client)) = ready!(self.poll_accept(cx)?) else {
+                return Poll::Ready(None);
             };
             match self.connections.admit(network(client.ip())) {
-                Some((slot, closed)) => {
-                    let stream = LimitedStream::new(io, client, slot, closed);
-                    return Poll::Ready(Some(Ok(stream)));
-                }
+                Some(slot) => return Poll::Ready(Some(Ok(LimitedStream::new(io, client, slot)))),
                 None => tracing::debug!(%client, "connection refused: too many"),
             }
         }
@@ -176,7 +169,7 @@ impl AddressConnections {
 
 impl OpenConnections {
     /// Makes room for one more connection of `address`, or refuses it.
-    fn admit(self: &Arc<Self>, address: IpAddr) -> Option<(ConnectionSlot, oneshot::Receiver<()>)> {
+    fn admit(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionSlot> {
         let limits = &self.limits;
         let mut table = self.table();
         let (own, own_pending) = table
@@ -207,12 +200,12 @@ impl OpenConnections {
         table.pending += 1;
         let entry = table.addresses.entry(address).or_default();
         entry.pending.insert(number, close);
-        let slot = ConnectionSlot {
+        Some(ConnectionSlot {
             connections: Arc::clone(self),
             address,
             number,
-        };
-        Some((slot, closed))
+            closed: Some(closed),
+        })
     }
 
     fn table(&self) -> MutexGuard<'_, ConnectionTable> {
@@ -258,6 +251,8 @@ struct ConnectionSlot {
     connections: Arc<OpenConnections>,
     address: IpAddr,
     number: u64,
+    /// Resolves when the connection has to give way; `None` once it has ended.
+    closed: Option<oneshot::Receiver<()>>,
 }
 
 impl ConnectionSlot {
@@ -285,8 +280,6 @@ pub struct LimitedStream {
     /// The client's address, which can be another one than that of the connection.
     client: SocketAddr,
     slot: ConnectionSlot,
-    /// Resolves when the connection has to give way; `None` once it has ended.
-    closed: Option<oneshot::Receiver<()>>,
     state: LimiterState,
     /// When the connection has been pending or silent for too long.
     until: Instant,
@@ -302,18 +295,12 @@ enum LimiterState {
 }
 
 impl LimitedStream {
-    fn new(
-        io: TcpStream,
-        client: SocketAddr,
-        slot: ConnectionSlot,
-        closed: oneshot::Receiver<()>,
-    ) -> Self {
+    fn new(io: TcpStream, client: SocketAddr, slot: ConnectionSlot) -> Self {
         let until = Instant::now() + slot.connections.limits.greeting;
         Self {
             io,
             client,
             slot,
-            closed: Some(closed),
             state: LimiterState::Greeting(0),
             until,
             timer: Box::pin(sleep_until(until)),
@@ -347,9 +334,9 @@ impl LimitedStream {
     }
 
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::ErrorKind> {
-        let closed = self.closed.as_mut();
+        let closed = self.slot.closed.as_mut();
         if closed.is_none_or(|closed| Pin::new(closed).poll(cx).is_ready()) {
-            self.closed = None;
+            self.slot.closed = None;
             return Poll::Ready(io::ErrorKind::ConnectionAborted);
         }
         loop {
