@@ -1,17 +1,17 @@
 //! The workspaces whose editors may use a command or a token file of the replicas' configuration.
 
-use std::fmt;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::str::FromStr;
 
 use evermint_core::id::Workspace;
 use serde::{Deserialize, Serialize};
 
 /// One workspace, or `*` for all. By default, the workspace `default`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, derive_more::Display)]
 #[serde(try_from = "String", into = "String")]
 pub enum AllowedWorkspace {
     /// All workspaces.
+    #[display("*")]
     All,
     /// Only the named workspace.
     One(Workspace),
@@ -33,11 +33,11 @@ impl Default for AllowedWorkspace {
     }
 }
 
-impl TryFrom<String> for AllowedWorkspace {
-    type Error = String;
+impl FromStr for AllowedWorkspace {
+    type Err = String;
 
-    fn try_from(text: String) -> Result<Self, String> {
-        match text.as_str() {
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text {
             "*" => Ok(Self::All),
             name => {
                 let workspace = name.parse().map(Self::One);
@@ -47,20 +47,7 @@ impl TryFrom<String> for AllowedWorkspace {
     }
 }
 
-impl From<AllowedWorkspace> for String {
-    fn from(allowed: AllowedWorkspace) -> Self {
-        allowed.to_string()
-    }
-}
-
-impl fmt::Display for AllowedWorkspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::All => f.write_str("*"),
-            Self::One(workspace) => workspace.fmt(f),
-        }
-    }
-}
+evermint_core::string_conversions!(AllowedWorkspace);
 
 /// A directory with token files: `DIR` for the workspace `default`, `DIR=WORKSPACE` for another one, and
 /// `DIR=*` for all.
@@ -68,18 +55,8 @@ impl fmt::Display for AllowedWorkspace {
 #[display("{}={workspace}", path.display())]
 #[serde(try_from = "String", into = "String")]
 pub struct TokenDirectory {
-    path: PathBuf,
-    workspace: AllowedWorkspace,
-}
-
-impl TokenDirectory {
-    pub(crate) fn path(&self) -> &Path {
-        &self.path
-    }
-
-    pub(crate) fn allows(&self, workspace: Option<&Workspace>) -> bool {
-        self.workspace.allows(workspace)
-    }
+    pub(crate) path: PathBuf,
+    pub(crate) workspace: AllowedWorkspace,
 }
 
 impl From<PathBuf> for TokenDirectory {
@@ -100,7 +77,7 @@ impl FromStr for TokenDirectory {
         };
         Ok(Self {
             path: path.into(),
-            workspace: workspace.to_owned().try_into()?,
+            workspace: workspace.parse()?,
         })
     }
 }
@@ -120,8 +97,8 @@ mod tests {
         ] {
             let directory: TokenDirectory = text.parse().unwrap();
             let workspace = Workspace::new("team-a").unwrap();
-            assert_eq!(directory.allows(Some(&workspace)), team, "{text}");
-            assert!(directory.allows(None), "{text}");
+            assert_eq!(directory.workspace.allows(Some(&workspace)), team, "{text}");
+            assert!(directory.workspace.allows(None), "{text}");
             assert_eq!(String::from(directory), written);
         }
         assert!("/run/a=team a".parse::<TokenDirectory>().is_err());

@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use uuid::Uuid;
 use zeroize::Zeroizing;
 
-use crate::material::bad_material;
+use crate::material::{FieldError, Material, bad_material};
 
 /// Assertions are valid from this long ago, for issuers whose clock is behind.
 pub(crate) const BACKDATE: Duration = Duration::from_secs(10);
@@ -75,6 +75,22 @@ impl AssertionSigner {
         Ok(signer)
     }
 
+    /// The signer with the material of these names: key, key id and algorithm.
+    pub(crate) fn of(
+        material: &Material<'_>,
+        [key, id, algorithm]: [&str; 3],
+    ) -> Result<Self, FieldError> {
+        let pem = material.get(key).ok_or_else(|| "is missing".to_owned());
+        let signer = pem.and_then(Self::new).map_err(|p| FieldError::new(key, p));
+        let signer = signer?.key_id(material.get(id));
+        match material.get(algorithm) {
+            Some(name) => signer
+                .algorithm(name)
+                .map_err(|p| FieldError::new(algorithm, p)),
+            None => Ok(signer),
+        }
+    }
+
     /// Selects another algorithm, one of [`ALGORITHMS`].
     ///
     /// # Errors
@@ -114,9 +130,6 @@ impl AssertionSigner {
     }
 
     /// Signs the claims. `field` is the name of the key's material, for the error.
-    ///
-    /// # Errors
-    /// If signing fails.
     pub(crate) fn sign(
         &self,
         claims: &AssertionClaims<'_>,

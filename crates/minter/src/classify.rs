@@ -145,7 +145,7 @@ impl ErrorClassifier<'_> {
     ) -> Option<(FailureClass, &'static str)> {
         match self.strategy {
             Strategy::GitHubAppInstallation => github::verdict(answer, &body.error.description),
-            _ => aws::verdict(&body.error.code, refresher(self.strategy).grant().refused),
+            _ => aws::verdict(&body.error.code, refresher(self.strategy).schema().refused),
         }
     }
 
@@ -194,7 +194,7 @@ impl ErrorClassifier<'_> {
                 .any(|name| said.contains(name))
             && ENDS.iter().any(|end| said.contains(end));
         let has_ended = CODES.contains(&&*code) || is_described;
-        let refused = refresher(self.strategy).grant().refused;
+        let refused = refresher(self.strategy).schema().refused;
         (has_ended && refused == FailureClass::GrantRefused).then_some(refused)
     }
 
@@ -206,7 +206,7 @@ impl ErrorClassifier<'_> {
             | "refresh_token_reused"
             | "interaction_required"
             | "login_required"
-            | "consent_required" => Some(refresher(self.strategy).grant().refused),
+            | "consent_required" => Some(refresher(self.strategy).schema().refused),
             "invalid_client"
             | "unauthorized_client"
             | "unsupported_grant_type"
@@ -389,28 +389,18 @@ fn standardized(fields: &ErrorObject) -> ErrorObject {
 
 /// The first of these fields with a text.
 fn first(names: &[&str], of: &ErrorObject) -> String {
-    let found = names.iter().map(|name| text(of.get(*name)));
-    found
-        .into_iter()
-        .find(|text| !text.is_empty())
-        .unwrap_or_default()
+    let mut found = names.iter().map(|name| text(of.get(*name)));
+    found.find(|text| !text.is_empty()).unwrap_or_default()
 }
 
 fn text(value: Option<&Value>) -> String {
-    match value {
-        Some(Value::String(text)) => text.clone(),
-        _ => String::new(),
-    }
+    value.and_then(Value::as_str).unwrap_or("").to_owned()
 }
 
 /// The numbers that follow `prefix` in `text`.
 fn numbers_after(prefix: &str, text: &str) -> Vec<u64> {
     let after = text.split(prefix).skip(1);
-    let digits = after.map(|rest| {
-        rest.split(|c: char| !c.is_ascii_digit())
-            .next()
-            .unwrap_or("")
-    });
+    let digits = after.filter_map(|rest| rest.split(|c: char| !c.is_ascii_digit()).next());
     digits.filter_map(|digits| digits.parse().ok()).collect()
 }
 
@@ -443,7 +433,7 @@ fn requested_delay(answer: &IssuerResponse) -> Option<Duration> {
         return Duration::try_from_secs_f64(seconds).ok();
     }
     // The date refers to the issuer's clock.
-    let now = answer.date().unwrap_or(answer.received_at);
+    let now = answer.now();
     match http_date(text) {
         Some(until) => Some(until.duration_since(now).unwrap_or(Duration::ZERO)),
         None => rate_limit_reset(answer, now),

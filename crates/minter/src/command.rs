@@ -59,11 +59,7 @@ impl CommandLine {
 
     /// Whether editors of `workspace` may use it; `None` is an editor of all workspaces.
     pub(crate) fn allows(&self, workspace: Option<&Workspace>) -> bool {
-        workspace.is_none()
-            || self
-                .workspaces
-                .iter()
-                .any(|allowed| allowed.allows(workspace))
+        workspace.is_none() || self.workspaces.iter().any(|w| w.allows(workspace))
     }
 }
 

@@ -1,7 +1,6 @@
 //! The configuration of requests to issuers.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use evermint_core::network::IpNetwork;
 use evermint_core::proxy::Proxies;
@@ -81,11 +80,6 @@ impl Config {
             allow_loopback: true,
             ..Self::default()
         }
-    }
-
-    /// Timeout for DNS, TCP connection and TLS handshake together.
-    pub(crate) fn connect_timeout(&self) -> Duration {
-        Duration::from_millis(self.connect_timeout_ms)
     }
 }
 

@@ -1,9 +1,12 @@
 //! The dependencies of strategies: HTTP transport, token files, commands and clock skews.
 
 use std::collections::BTreeMap;
+use std::ops::Deref;
+use std::sync::Arc;
 
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::Workspace;
+use evermint_core::mint::MintDeadline;
 
 use crate::Error;
 use crate::command::CommandLine;
@@ -52,4 +55,27 @@ pub struct Setup<'a> {
     /// The workspace whose editor configures the refresh. `None` for an editor of all workspaces, and
     /// for a mint.
     pub workspace: Option<&'a Workspace>,
+}
+
+impl<'a> Setup<'a> {
+    pub(crate) fn until(self, deadline: Arc<dyn MintDeadline>) -> Attempt<'a> {
+        Attempt {
+            setup: self,
+            deadline,
+        }
+    }
+}
+
+/// One mint, login or revocation: a [`Setup`] with the deadline for its requests.
+pub struct Attempt<'a> {
+    setup: Setup<'a>,
+    pub(crate) deadline: Arc<dyn MintDeadline>,
+}
+
+impl<'a> Deref for Attempt<'a> {
+    type Target = Setup<'a>;
+
+    fn deref(&self) -> &Setup<'a> {
+        &self.setup
+    }
 }

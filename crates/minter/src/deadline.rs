@@ -9,7 +9,7 @@
 //! [`SendRight`] coordinates both: the body takes it before it returns its bytes, and a cancelled request
 //! revokes it. Only one of them succeeds, so a request that is reported as unsent is never sent.
 
-use std::future::Future;
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use evermint_core::mint::MintDeadline;
 use futures::future::BoxFuture;
 use http_body::{Frame, SizeHint};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep};
 
 /// Interval between checks of the deadline. Clocks that include suspended time cannot wake a task, so it
 /// must poll.
@@ -30,12 +30,24 @@ const ASK_EVERY: Duration = Duration::from_millis(200);
 pub(crate) fn within_deadline<F: Future>(
     deadline: &dyn MintDeadline,
     work: F,
-) -> WithinDeadline<'_, F> {
-    WithinDeadline {
-        deadline,
-        work: Some(Box::pin(work)),
-        timer: Box::pin(sleep(delay(deadline))),
-    }
+) -> impl Future<Output = Option<F::Output>> {
+    let mut work = Some(Box::pin(work));
+    let mut timer = Box::pin(sleep(delay(deadline)));
+    poll_fn(move |cx| {
+        loop {
+            if deadline.passed() {
+                work = None;
+            }
+            let Some(work) = work.as_mut() else {
+                return Poll::Ready(None);
+            };
+            if let Poll::Ready(output) = work.as_mut().poll(cx) {
+                return Poll::Ready(Some(output));
+            }
+            ready!(timer.as_mut().poll(cx));
+            timer.as_mut().reset(Instant::now() + delay(deadline));
+        }
+    })
 }
 
 /// The time limit for the response to a request that was sent.
@@ -51,39 +63,11 @@ impl MintDeadline for ResponseDeadline<'_> {
     }
 }
 
-/// The future of [`within_deadline`].
-pub(crate) struct WithinDeadline<'a, F> {
-    deadline: &'a dyn MintDeadline,
-    work: Option<Pin<Box<F>>>,
-    timer: Pin<Box<Sleep>>,
-}
-
 /// Time until the next check.
 fn delay(deadline: &dyn MintDeadline) -> Duration {
     deadline
         .remaining()
         .clamp(Duration::from_millis(1), ASK_EVERY)
-}
-
-impl<F: Future> Future for WithinDeadline<'_, F> {
-    type Output = Option<F::Output>;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        loop {
-            if self.deadline.passed() {
-                self.work = None;
-            }
-            let Some(work) = self.work.as_mut() else {
-                return Poll::Ready(None);
-            };
-            if let Poll::Ready(output) = work.as_mut().poll(cx) {
-                return Poll::Ready(Some(output));
-            }
-            ready!(self.timer.as_mut().poll(cx));
-            let next = Instant::now() + delay(self.deadline);
-            self.timer.as_mut().reset(next);
-        }
-    }
 }
 
 /// The right to send one request once.

@@ -10,7 +10,7 @@ use url::Url;
 use crate::web::WebClient;
 
 /// The metadata of a server that needs tokens ([RFC 9728 §2](https://www.rfc-editor.org/rfc/rfc9728#section-2)).
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct Resource {
     #[serde(default)]
     authorization_servers: Vec<String>,
@@ -63,24 +63,17 @@ impl WebClient {
     /// # Errors
     /// The problem in one sentence.
     pub async fn issuer_of(&self, server: &Url) -> Result<IssuerMetadata, String> {
-        let mut resource = None;
+        let mut resource = Resource::default();
         for url in well_known(server, "oauth-protected-resource") {
             if let Ok(body) = self.get(&url).await
                 && let Ok(found) = serde_json::from_slice::<Resource>(&body)
             {
-                resource = Some(found);
+                resource = found;
                 break;
             }
         }
-        let (issuer, scopes) = match resource {
-            Some(resource) => (
-                resource.authorization_servers.into_iter().next(),
-                resource.scopes_supported,
-            ),
-            None => (None, Vec::new()),
-        };
-        let issuer = match issuer {
-            Some(issuer) => Url::parse(&issuer)
+        let issuer = match resource.authorization_servers.first() {
+            Some(issuer) => Url::parse(issuer)
                 .map_err(|e| format!("{server} names the issuer {issuer}: {e}"))?,
             None => server.clone(),
         };
@@ -90,14 +83,9 @@ impl WebClient {
         pages.extend(issuer.join(&openid).map(String::from));
         let mut problem = String::new();
         for page in &pages {
-            let body = self.get(page).await;
-            let found = body.and_then(|body| {
-                let parsed = serde_json::from_slice::<IssuerMetadata>(&body);
-                parsed.map_err(|e| format!("{page} is not the metadata of an issuer: {e}"))
-            });
-            match found {
+            match self.metadata(page).await {
                 Ok(found) => {
-                    let mut scopes = scopes;
+                    let mut scopes = resource.scopes_supported;
                     let offline = OFFLINE_ACCESS.to_owned();
                     if found.scopes_supported.contains(&offline) && !scopes.contains(&offline) {
                         scopes.push(offline);
@@ -119,13 +107,16 @@ impl WebClient {
     pub async fn openid_provider(&self, issuer: &str) -> Result<IssuerMetadata, String> {
         let issuer = issuer.trim_end_matches('/');
         let page = format!("{issuer}/.well-known/openid-configuration");
-        let body = self.get(&page).await?;
-        let mut found: IssuerMetadata = serde_json::from_slice(&body)
-            .map_err(|e| format!("{page} is not the metadata of an issuer: {e}"))?;
+        let mut found = self.metadata(&page).await?;
         let known = std::mem::take(&mut found.scopes_supported);
         let known = known.into_iter().filter(|s| CLAIMS.contains(&s.as_str()));
         found.scopes = once(OPENID.to_owned()).chain(known).collect();
         Ok(found)
+    }
+
+    async fn metadata(&self, page: &str) -> Result<IssuerMetadata, String> {
+        serde_json::from_slice(&self.get(page).await?)
+            .map_err(|e| format!("{page} is not the metadata of an issuer: {e}"))
     }
 
     /// Registers a public client for logins of users.

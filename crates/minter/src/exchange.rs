@@ -1,14 +1,12 @@
 //! Sends a token request and reads the response, for all OAuth 2.0 strategies.
 
-use std::sync::Arc;
-
-use evermint_core::mint::{Failure, FailureClass, MintDeadline};
+use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::secret::Secret;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 
 use crate::classify::ErrorClassifier;
-use crate::context::Setup;
+use crate::context::{Attempt, Setup};
 use crate::form::EncodedForm;
 use crate::redact::Redactor;
 use crate::response::{self, ACCESS_TOKEN, Places, Tokens, UnusableResponse};
@@ -44,19 +42,26 @@ pub(crate) struct ExchangeRequest {
     pub(crate) headers: HeaderMap,
 }
 
-impl Default for ExchangeRequest {
-    fn default() -> Self {
+impl ExchangeRequest {
+    /// A request for an access token, without client authentication.
+    pub(crate) fn new(url: String, form: EncodedForm, redactor: Redactor) -> Self {
         Self {
-            url: String::new(),
-            form: EncodedForm::default(),
+            url,
+            form,
             client: RequestAuth::default(),
             other_client: None,
-            redactor: Redactor::default(),
+            redactor,
             places: ACCESS_TOKEN.into(),
             proof: Proof::Static,
             is_json: false,
             headers: HeaderMap::new(),
         }
+    }
+
+    /// Adds a field whose value must not appear in errors.
+    pub(crate) fn add_secret(&mut self, name: &str, value: &[u8]) {
+        self.form.add(name, value);
+        self.redactor.add(value);
     }
 }
 
@@ -82,31 +87,25 @@ pub(crate) enum Proof {
 
 /// Sends a token request and reads the tokens in the response.
 pub(crate) async fn exchange(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
     request: ExchangeRequest,
 ) -> Result<Tokens, Failure> {
-    let redactor = request.redactor.clone();
-    let classifier = ErrorClassifier {
-        strategy: setup.config.strategy,
-        redactor: &redactor,
-        proof: request.proof,
-    };
-    let places = request.places.clone();
-    let (answer, is_other) = ask(setup, deadline, &classifier, request).await?;
-    let mut tokens = match response::read(&answer, places) {
+    let classifier = attempt.classifier(&request.redactor, request.proof);
+    let (answer, is_other) = ask(attempt, &classifier, &request).await?;
+    let mut tokens = match response::read(&answer, request.places) {
         Ok(tokens) => tokens,
         Err(why) => {
             let kept = match (&answer.body, why) {
                 (Some(body), UnusableResponse::Problem(_)) if !body.is_empty() => {
-                    deadline.keep_response(Secret::new(body.to_vec())).await
+                    let body = Secret::new(body.to_vec());
+                    attempt.deadline.keep_response(body).await
                 }
                 _ => None,
             };
-            let meaning = client::meaning(&setup.material, &classifier.code(&answer));
+            let meaning = client::meaning(&attempt.material, &classifier.code(&answer));
             let mut failure = classifier.answer_meaning(&answer, why, meaning);
             if failure.class == FailureClass::Throttled {
-                let requested_delay = client::requested_delay(&setup.material, &answer);
+                let requested_delay = client::requested_delay(&attempt.material, &answer);
                 failure.retry_after_ms = requested_delay.or(failure.retry_after_ms);
             }
             if let Some(place) = kept {
@@ -117,10 +116,10 @@ pub(crate) async fn exchange(
         }
     };
     for scope in tokens.minted.scopes.iter_mut().flatten() {
-        *scope = redactor.clean(scope);
+        *scope = request.redactor.clean(scope);
     }
     if is_other {
-        let in_use = client::in_use(&setup.material);
+        let in_use = client::in_use(&attempt.material);
         tokens.minted.new_material.extend([in_use]);
     }
     Ok(tokens)
@@ -130,28 +129,27 @@ pub(crate) async fn exchange(
 /// secret is tried once, after a complete response that rejects the client. An issuer authenticates the
 /// client before it uses the grant, so the grant is still valid then.
 pub(crate) async fn ask(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
     classifier: &ErrorClassifier<'_>,
-    request: ExchangeRequest,
+    request: &ExchangeRequest,
 ) -> Result<(IssuerResponse, bool), Failure> {
     let url = request.url.as_str();
-    let outgoing = |client: RequestAuth| {
+    let outgoing = |client: &RequestAuth| {
         let form = request.form.with(&client.form);
         let outgoing = match request.is_json {
             true => IssuerRequest::json_bytes(url, form.into_json()),
             false => IssuerRequest::form(url, form),
         };
         let outgoing = outgoing.headers(&request.headers);
-        match client.authorization {
+        match client.authorization.clone() {
             Some(authorization) => outgoing.header(AUTHORIZATION, authorization),
             None => outgoing,
         }
     };
-    let answer = send(setup, deadline, classifier, url, outgoing(request.client)).await?;
-    match request.other_client {
+    let answer = send(attempt, classifier, outgoing(&request.client)).await?;
+    match &request.other_client {
         Some(other) if classifier.refuses_client(&answer) => {
-            let answer = send(setup, deadline, classifier, url, outgoing(other)).await?;
+            let answer = send(attempt, classifier, outgoing(other)).await?;
             Ok((answer, true))
         }
         _ => Ok((answer, false)),
@@ -160,17 +158,46 @@ pub(crate) async fn ask(
 
 /// Sends a request and returns the response. After a refusal of a signed assertion, remembers the
 /// issuer's clock.
-pub(crate) async fn send(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+async fn send(
+    attempt: &Attempt<'_>,
     classifier: &ErrorClassifier<'_>,
-    url: &str,
     outgoing: IssuerRequest,
 ) -> Result<IssuerResponse, Failure> {
-    let sent = setup.context.transport.send(deadline, outgoing).await;
+    let url = outgoing.url.clone();
+    let transport = &attempt.context.transport;
+    let sent = transport.send(&attempt.deadline, outgoing).await;
     let answer = sent.map_err(|no| classifier.no_answer(no))?;
     if classifier.proof == Proof::Timestamped && answer.status.is_client_error() {
-        setup.context.skews.learn(url, Skew::of(&answer));
+        attempt.context.skews.learn(&url, Skew::of(&answer));
     }
     Ok(answer)
+}
+
+impl Attempt<'_> {
+    /// Sends a request that is not OAuth, and parses the response with `read`.
+    pub(crate) async fn call<T>(
+        &self,
+        request: IssuerRequest,
+        redactor: &Redactor,
+        proof: Proof,
+        read: fn(&IssuerResponse) -> Result<T, UnusableResponse>,
+    ) -> Result<T, Failure> {
+        let classifier = self.classifier(redactor, proof);
+        let answer = send(self, &classifier, request).await?;
+        read(&answer).map_err(|why| classifier.answer(&answer, why))
+    }
+}
+
+impl Setup<'_> {
+    pub(crate) fn classifier<'r>(
+        &self,
+        redactor: &'r Redactor,
+        proof: Proof,
+    ) -> ErrorClassifier<'r> {
+        ErrorClassifier {
+            strategy: self.config.strategy,
+            redactor,
+            proof,
+        }
+    }
 }

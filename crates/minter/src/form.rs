@@ -29,7 +29,7 @@ impl EncodedForm {
             .chain(byte_serialize(name.as_bytes()));
         let parts = parts.chain(["="]).chain(byte_serialize(value.as_ref()));
         for part in parts {
-            self.grow(part.as_bytes());
+            append(&mut self.0, part.as_bytes());
         }
     }
 
@@ -43,23 +43,12 @@ impl EncodedForm {
     /// Returns this form followed by the fields of `other`.
     pub(crate) fn with(&self, other: &Self) -> Self {
         let mut both = Self::default();
-        both.grow(&self.0);
+        append(&mut both.0, &self.0);
         if !self.0.is_empty() && !other.0.is_empty() {
-            both.grow(b"&");
+            append(&mut both.0, b"&");
         }
-        both.grow(&other.0);
+        append(&mut both.0, &other.0);
         both
-    }
-
-    /// Appends without leaving a copy in freed memory.
-    fn grow(&mut self, part: &[u8]) {
-        if self.0.capacity() - self.0.len() < part.len() {
-            let room = (self.0.len() + part.len()).next_power_of_two().max(1024);
-            let mut larger = Zeroizing::new(Vec::with_capacity(room));
-            larger.extend_from_slice(&self.0);
-            self.0 = larger;
-        }
-        self.0.extend_from_slice(part);
     }
 
     /// Converts the form to a JSON object with a text for each field.
@@ -67,14 +56,15 @@ impl EncodedForm {
         let mut json = Self::default();
         for (name, value) in url::form_urlencoded::parse(&self.0) {
             let value = Zeroizing::new(value.into_owned());
-            json.grow(if json.0.is_empty() { b"{" } else { b"," });
+            let separator = if json.0.is_empty() { b"{" } else { b"," };
+            append(&mut json.0, separator);
             for (text, end) in [(&*name, &b":"[..]), (&value, b"")] {
                 let quoted = Zeroizing::new(serde_json::to_vec(text).unwrap_or_default());
-                json.grow(&quoted);
-                json.grow(end);
+                append(&mut json.0, &quoted);
+                append(&mut json.0, end);
             }
         }
-        json.grow(b"}");
+        append(&mut json.0, b"}");
         json.into_bytes()
     }
 
@@ -101,6 +91,17 @@ pub(crate) fn basic(client_id: &str, client_secret: &Secret) -> HeaderValue {
     let mut header = HeaderValue::from_str(&text).expect("base64 is plain ASCII");
     header.set_sensitive(true);
     header
+}
+
+/// Appends without leaving a copy in freed memory.
+pub(crate) fn append(buffer: &mut Zeroizing<Vec<u8>>, part: &[u8]) {
+    if buffer.capacity() - buffer.len() < part.len() {
+        let capacity = (buffer.len() + part.len()).next_power_of_two().max(1024);
+        let mut larger = Zeroizing::new(Vec::with_capacity(capacity));
+        larger.extend_from_slice(buffer);
+        *buffer = larger;
+    }
+    buffer.extend_from_slice(part);
 }
 
 #[cfg(test)]

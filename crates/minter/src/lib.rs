@@ -44,7 +44,7 @@ mod web;
 pub use allowed_workspaces::{AllowedWorkspace, TokenDirectory};
 pub use command::CommandLine;
 pub use config::Config;
-pub use context::{MintContext, Setup};
+pub use context::{Attempt, MintContext, Setup};
 pub use discovery::{IssuerMetadata, OFFLINE_ACCESS, RegisteredClient};
 pub use endpoint::{EndpointPattern, EndpointRefused};
 pub use endpoint_override::{EndpointOverride, NotAnEndpointOverride};
@@ -52,12 +52,12 @@ pub use evermint_core::network::IpNetwork;
 pub use form::EncodedForm;
 pub use login::{BrowserLogin, DeviceLogin, LoginError};
 pub use material::{
-    FieldError, MATERIAL_MAX, Material, MaterialField, MaterialFormat, MaterialSchema, Need,
+    FieldError, MATERIAL_MAX, Material, MaterialField, MaterialFormat, Need, StrategySchema,
 };
 pub use minter::HttpMinter;
 pub use revocation::RevocationOutcome;
 pub use skew::{Skew, Skews};
-pub use strategy::{CredentialRefresher, Grant, Outputs, refresher};
+pub use strategy::{CredentialRefresher, Outputs, refresher};
 pub use token_file::TokenFiles;
 pub use transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};
 pub use web::WebClient;

@@ -8,8 +8,6 @@ use jiff::fmt::rfc2822::DateTimeParser;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::transport::IssuerResponse;
-
 /// Maximum length of a JWT payload, in bytes of base64.
 const PAYLOAD_MAX: usize = 64 * 1024;
 
@@ -70,12 +68,6 @@ pub(crate) fn of_jwt(token: &str, date: Option<SystemTime>) -> Option<Duration> 
 pub(crate) fn until(end: &Value, now: SystemTime) -> Option<Duration> {
     let now = now.duration_since(SystemTime::UNIX_EPOCH).ok()?;
     plausible(end.as_f64()? - now.as_secs_f64())
-}
-
-/// The time until `end` ([RFC 3339](https://www.rfc-editor.org/rfc/rfc3339)) on the issuer's clock, if it
-/// is plausible.
-pub(crate) fn until_timestamp(end: &str, answer: &IssuerResponse) -> Option<Duration> {
-    until_rfc3339(end, answer.date().unwrap_or(answer.received_at))
 }
 
 /// The time from `now` until `end` ([RFC 3339](https://www.rfc-editor.org/rfc/rfc3339)), if it is

@@ -8,22 +8,20 @@
 //! that fails leaves the old grant as it is.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::credential::RefreshConfig;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline};
+use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::secret::Secret;
 use serde::Deserialize;
 use url::Url;
 use url::form_urlencoded::{self, Serializer};
 use zeroize::Zeroizing;
 
-use crate::classify::ErrorClassifier;
-use crate::context::Setup;
+use crate::context::Attempt;
 use crate::exchange::{ExchangeRequest, Proof, ask, exchange};
 use crate::form::EncodedForm;
 use crate::minter::HttpMinter;
@@ -66,6 +64,12 @@ pub enum LoginError {
     /// A request failed.
     #[error("{0}")]
     Failed(String),
+}
+
+impl From<Failure> for LoginError {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure.cause)
+    }
 }
 
 /// One login with an authorization code.
@@ -151,15 +155,14 @@ impl BrowserLogin {
 /// # Errors
 /// A [`Failure`] without secrets.
 pub(crate) async fn exchange_code(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
 ) -> Result<BTreeMap<String, Secret>, Failure> {
-    let code = setup.material.secret(REFRESH_TOKEN);
+    let code = attempt.material.secret(REFRESH_TOKEN);
     let Some(parameters) = code.and_then(code_parameters) else {
         return Ok(BTreeMap::new());
     };
-    let request = code_request(setup, deadline, &parameters).await?;
-    let tokens = exchange(setup, deadline, request).await;
+    let request = code_request(attempt, &parameters).await?;
+    let tokens = exchange(attempt, request).await;
     let tokens = tokens.map_err(|failure| match failure.class {
         FailureClass::GrantRefused => Failure {
             remedy: "log in again: a code works once, and only for a short time".to_owned(),
@@ -180,14 +183,12 @@ pub(crate) async fn exchange_code(
 
 /// A token request with an authorization code.
 async fn code_request(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
     parameters: &[(String, Zeroizing<String>)],
 ) -> Result<ExchangeRequest, Failure> {
-    let mut request = client::request(setup, deadline, AUTHORIZATION_CODE).await?;
+    let mut request = client::request(attempt, AUTHORIZATION_CODE).await?;
     for (name, value) in parameters {
-        request.form.add(name, value.as_bytes());
-        request.redactor.add(value.as_bytes());
+        request.add_secret(name, value.as_bytes());
     }
     Ok(request)
 }
@@ -254,55 +255,36 @@ fn after(code: &str, interval: Duration, failure: &Failure) -> PollStep {
 impl HttpMinter {
     /// Exchanges the code that [`BrowserLogin::material`] returned for the ID token of the user. `config` has the token
     /// endpoint and the client.
-    ///
-    /// # Errors
-    /// [`LoginError`].
     pub async fn id_token(
         &self,
         config: &RefreshConfig,
         secrets: &BTreeMap<String, Secret>,
         code: &Secret,
     ) -> Result<Secret, LoginError> {
-        let setup = self.setup(config, secrets);
-        let deadline: Arc<dyn MintDeadline> = Arc::new(WebDeadline::after(TIME));
-        let failed = |failure: Failure| LoginError::Failed(failure.cause);
+        let attempt = self.setup(config, secrets).until(WebDeadline::after(TIME));
         let parameters = code_parameters(code).ok_or(LoginError::Foreign)?;
-        let request = code_request(&setup, &deadline, &parameters).await;
-        let request = ExchangeRequest {
-            places: ID_TOKEN.into(),
-            ..request.map_err(failed)?
-        };
-        let tokens = exchange(&setup, &deadline, request).await;
-        Ok(tokens.map_err(failed)?.minted.token)
+        let mut request = code_request(&attempt, &parameters).await?;
+        request.places = ID_TOKEN.into();
+        Ok(exchange(&attempt, request).await?.minted.token)
     }
 
     /// Starts a login on another device. `config` has the token endpoint, the scopes of the login and the client.
-    ///
-    /// # Errors
-    /// [`LoginError`].
     pub async fn start_device_login(
         &self,
         config: &RefreshConfig,
         secrets: &BTreeMap<String, Secret>,
         endpoint: &str,
     ) -> Result<DeviceLogin, LoginError> {
-        let setup = self.setup(config, secrets);
-        let deadline: Arc<dyn MintDeadline> = Arc::new(WebDeadline::after(TIME));
-        let failed = |failure: Failure| LoginError::Failed(failure.cause);
-        let mut request = client::prove(&setup, &deadline, EncodedForm::default())
-            .await
-            .map_err(failed)?;
+        let attempt = self.setup(config, secrets).until(WebDeadline::after(TIME));
+        let mut request = client::prove(&attempt, EncodedForm::default()).await?;
         request.url = endpoint.to_owned();
         if !config.scopes.is_empty() {
             request.form.add("scope", config.scopes.join(" "));
         }
-        let redactor = request.redactor.clone();
-        let classifier = classifier(&setup, &redactor);
-        let (answer, _) = ask(&setup, &deadline, &classifier, request)
-            .await
-            .map_err(failed)?;
+        let classifier = attempt.classifier(&request.redactor, Proof::Static);
+        let (answer, _) = ask(&attempt, &classifier, &request).await?;
         let read: Result<DeviceResponse, _> = response::json(&answer);
-        let device = read.map_err(|why| failed(classifier.answer(&answer, why)))?;
+        let device = read.map_err(|why| classifier.answer(&answer, why))?;
         let seconds = |given: Option<u64>| given.map(Duration::from_secs);
         Ok(DeviceLogin {
             page: device.verification_uri,
@@ -315,9 +297,6 @@ impl HttpMinter {
     }
 
     /// Waits until the user has logged in, and returns the refresh token.
-    ///
-    /// # Errors
-    /// [`LoginError`].
     pub async fn finish_device_login(
         &self,
         config: &RefreshConfig,
@@ -332,19 +311,16 @@ impl HttpMinter {
             if tokio::time::Instant::now() >= end {
                 return Err(LoginError::Expired);
             }
-            let deadline: Arc<dyn MintDeadline> = Arc::new(WebDeadline::after(TIME));
-            let request = client::request(&setup, &deadline, DEVICE_CODE).await;
-            let mut request = request.map_err(|f| LoginError::Failed(f.cause))?;
-            request.form.add("device_code", login.code.expose());
-            request.redactor.add(login.code.expose());
-            let (redactor, places) = (request.redactor.clone(), request.places.clone());
-            let classifier = classifier(&setup, &redactor);
+            let attempt = setup.until(WebDeadline::after(TIME));
+            let mut request = client::request(&attempt, DEVICE_CODE).await?;
+            request.add_secret("device_code", login.code.expose());
+            let classifier = attempt.classifier(&request.redactor, Proof::Static);
             // A request without a response is repeated, more slowly.
-            let Ok((answer, _)) = ask(&setup, &deadline, &classifier, request).await else {
+            let Ok((answer, _)) = ask(&attempt, &classifier, &request).await else {
                 interval = (interval * 2).min(TIME);
                 continue;
             };
-            let why = match response::read(&answer, places) {
+            let why = match response::read(&answer, request.places) {
                 Ok(tokens) => return tokens.refresh_token.ok_or(LoginError::NoRefreshToken),
                 Err(why) => why,
             };
@@ -354,14 +330,6 @@ impl HttpMinter {
                 PollStep::End(error) => return Err(error),
             }
         }
-    }
-}
-
-fn classifier<'a>(setup: &Setup<'_>, redactor: &'a crate::redact::Redactor) -> ErrorClassifier<'a> {
-    ErrorClassifier {
-        strategy: setup.config.strategy,
-        redactor,
-        proof: Proof::Static,
     }
 }
 

@@ -8,22 +8,30 @@ pub use evermint_core::field::FieldError;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use url::Url;
 
 /// Maximum length of one item of material in bytes.
 pub const MATERIAL_MAX: usize = 64 * 1024;
 
-/// The material that a strategy accepts.
+/// The material that a strategy accepts, and its other fixed properties.
 #[derive(Clone, Copy, Debug)]
-pub struct MaterialSchema {
+pub struct StrategySchema {
     /// Named in error messages.
     pub strategy: Strategy,
+    /// The class of a refused grant (`invalid_grant`): [`FailureClass::GrantRefused`], or
+    /// [`FailureClass::ConfigRefused`] if the grant consists of the client itself.
+    pub refused: FailureClass,
+    /// A hint for the operator after a refused grant, in one line.
+    pub remedy: &'static str,
+    /// Whether issuers can revoke its tokens.
+    pub is_revocable: bool,
     /// The fields in the order of a form. Strategies share some parts.
     pub parts: &'static [&'static [MaterialField]],
 }
 
-impl MaterialSchema {
+impl StrategySchema {
     /// The fields in the order of a form.
     pub fn fields(&self) -> impl Iterator<Item = &'static MaterialField> {
         self.parts.iter().copied().flatten()
@@ -64,23 +72,29 @@ pub enum Need {
 }
 
 impl MaterialField {
-    /// An optional item that is not secret.
-    pub const fn public(name: &'static str, format: MaterialFormat, about: &'static str) -> Self {
+    /// An optional line of text that is not secret.
+    pub const fn public(name: &'static str, about: &'static str) -> Self {
         Self {
             name,
             need: Need::Optional,
             secret: false,
-            format,
+            format: MaterialFormat::Line,
             about,
             check: |_| Ok(()),
         }
     }
 
-    /// An optional secret item.
-    pub const fn secret(name: &'static str, format: MaterialFormat, about: &'static str) -> Self {
-        let mut field = Self::public(name, format, about);
+    /// An optional secret line of text.
+    pub const fn secret(name: &'static str, about: &'static str) -> Self {
+        let mut field = Self::public(name, about);
         field.secret = true;
         field
+    }
+
+    /// Sets another format than one line of text.
+    pub const fn format(mut self, format: MaterialFormat) -> Self {
+        self.format = format;
+        self
     }
 
     /// Makes the item required.
@@ -140,20 +154,6 @@ pub enum MaterialFormat {
 }
 
 impl MaterialFormat {
-    /// The name of the format in the help.
-    pub fn describe(self) -> String {
-        match self {
-            Self::Line => "text".to_owned(),
-            Self::Text => "text of several lines".to_owned(),
-            Self::Pem => "PEM".to_owned(),
-            Self::Json => "JSON".to_owned(),
-            Self::Url => "URL".to_owned(),
-            Self::Path => "absolute path".to_owned(),
-            Self::Number => "number".to_owned(),
-            Self::OneOf(words) => words.join(" or "),
-        }
-    }
-
     fn check(self, text: &str) -> Result<(), String> {
         match self {
             Self::Text => block(text),
@@ -167,23 +167,16 @@ impl MaterialFormat {
             Self::Url => {
                 line(text)?;
                 let url = Url::parse(text).map_err(|error| format!("is not a URL: {error}"))?;
-                match url.host() {
-                    Some(_) => Ok(()),
-                    None => Err("is not a URL with a host".to_owned()),
-                }
+                ensure(url.host().is_some(), "is not a URL with a host")
             }
             Self::Path => {
                 line(text)?;
                 let is_plain = Path::new(text).is_absolute() && !text.split('/').any(|p| p == "..");
-                let problem = || "must be an absolute path without ..".to_owned();
-                is_plain.then_some(()).ok_or_else(problem)
+                ensure(is_plain, "must be an absolute path without ..")
             }
             Self::Number => {
                 line(text)?;
-                let number = text.parse::<u32>();
-                number
-                    .map(drop)
-                    .map_err(|_| "is not a whole number".to_owned())
+                ensure(text.parse::<u32>().is_ok(), "is not a whole number")
             }
             Self::OneOf(words) if words.contains(&text) => Ok(()),
             Self::OneOf(words) => Err(format!("must be {}", words.join(" or "))),
@@ -191,15 +184,22 @@ impl MaterialFormat {
     }
 }
 
-/// Parses a JSON object. The parser's own error text could contain a secret.
+/// Parses a JSON object.
 pub(crate) fn object(text: &str) -> Result<Map<String, Value>, String> {
+    json(text, "a JSON object")
+}
+
+/// Parses JSON that has to be `expected`. The parser's own error text could contain a secret.
+pub(crate) fn json<T: DeserializeOwned>(text: &str, expected: &str) -> Result<T, String> {
     serde_json::from_str(text).map_err(|error| {
-        format!(
-            "is not a JSON object (line {}, column {})",
-            error.line(),
-            error.column()
-        )
+        let (line, column) = (error.line(), error.column());
+        format!("is not {expected} (line {line}, column {column})")
     })
+}
+
+/// Fails with `problem` unless a value is valid.
+pub(crate) fn ensure(is_valid: bool, problem: &str) -> Result<(), String> {
+    is_valid.then_some(()).ok_or_else(|| problem.to_owned())
 }
 
 /// The public and secret material of one refresh, by name.
@@ -256,8 +256,14 @@ impl<'a> Material<'a> {
             .ok_or_else(|| bad_material(name, "is missing"))
     }
 
+    /// Like [`require`](Self::require), for a secret item.
+    pub(crate) fn require_secret(&self, name: &str) -> Result<&'a Secret, Failure> {
+        self.secret(name)
+            .ok_or_else(|| bad_material(name, "is missing"))
+    }
+
     /// Checks that all required items exist.
-    pub(crate) fn check_presence(&self, schema: &MaterialSchema) -> Result<(), Failure> {
+    pub(crate) fn check_presence(&self, schema: &StrategySchema) -> Result<(), Failure> {
         let needed = schema.fields().filter(|f| f.need == Need::Required);
         match needed.map(|field| field.name).find(|name| !self.has(name)) {
             Some(name) => Err(bad_material(name, "is missing")),
@@ -283,20 +289,15 @@ impl<'a> Material<'a> {
     }
 
     /// Checks every field: unknown, missing, not given as a secret, or in the wrong format.
-    pub(crate) fn check(&self, schema: &MaterialSchema) -> Vec<FieldError> {
+    pub(crate) fn check(&self, schema: &StrategySchema) -> Vec<FieldError> {
         let mut errors = Vec::new();
         let names: BTreeSet<_> = self.public.keys().chain(self.secret.keys()).collect();
         for name in &names {
             if schema.field(name).is_none() {
                 let names: Vec<_> = schema.fields().map(|field| field.name).collect();
-                errors.push(FieldError::new(
-                    name.as_str(),
-                    format!(
-                        "is not a material of {}; it accepts {}",
-                        schema.strategy,
-                        names.join(", ")
-                    ),
-                ));
+                let (strategy, names) = (schema.strategy, names.join(", "));
+                let problem = format!("is not a material of {strategy}; it accepts {names}");
+                errors.push(FieldError::new(name.as_str(), problem));
             }
         }
         let missing =
@@ -346,20 +347,17 @@ pub(crate) fn list(text: &str) -> Vec<&str> {
 /// Checks one line of text. Detects values that were pasted with white space.
 pub(crate) fn line(text: &str) -> Result<(), String> {
     block(text)?;
-    if text.trim() != text {
-        return Err("begins or ends with white space; remove it".to_owned());
-    }
-    match text.chars().find(|c| c.is_control()) {
-        Some(_) => Err("contains a line break or another control character".to_owned()),
-        None => Ok(()),
-    }
+    ensure(
+        text.trim() == text,
+        "begins or ends with white space; remove it",
+    )?;
+    let problem = "contains a line break or another control character";
+    ensure(!text.contains(char::is_control), problem)
 }
 
 /// Checks a text of any number of lines.
 pub(crate) fn block(text: &str) -> Result<(), String> {
-    if text.trim().is_empty() {
-        return Err("is empty".to_owned());
-    }
+    ensure(!text.trim().is_empty(), "is empty")?;
     if text.len() > MATERIAL_MAX {
         return Err(format!("is longer than {MATERIAL_MAX} bytes"));
     }
@@ -370,11 +368,16 @@ pub(crate) fn block(text: &str) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    const SCHEMA: MaterialSchema = MaterialSchema {
+    const SCHEMA: StrategySchema = StrategySchema {
         strategy: Strategy::OAuth2ClientCredentials,
+        refused: FailureClass::ConfigRefused,
+        remedy: "",
+        is_revocable: true,
         parts: &[
-            &[MaterialField::public("id", MaterialFormat::Line, "who it is").required()],
-            &[MaterialField::secret("key", MaterialFormat::Text, "the key").required()],
+            &[MaterialField::public("id", "who it is").required()],
+            &[MaterialField::secret("key", "the key")
+                .format(MaterialFormat::Text)
+                .required()],
         ],
     };
 

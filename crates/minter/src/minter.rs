@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -15,7 +16,6 @@ use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use futures::future::BoxFuture;
 
-use crate::classify::ErrorClassifier;
 use crate::config::Config;
 use crate::context::{MintContext, Setup};
 use crate::exchange::Proof;
@@ -56,7 +56,7 @@ impl HttpMinter {
 
     /// The issuers that got requests, by host and port, and whether their circuit breaker is open.
     pub fn breakers(&self) -> Vec<(String, bool)> {
-        self.context.transport.breakers()
+        self.context.transport.limiters.breakers()
     }
 
     /// Validates endpoint, scopes and material of a refresh, and returns all problems.
@@ -85,11 +85,8 @@ impl HttpMinter {
             let problem = format!("are more than {SCOPES_MAX}");
             errors.push(FieldError::new("scopes", problem));
         }
-        for scope in &config.scopes {
-            if let Err(problem) = check_scope(scope) {
-                errors.push(FieldError::new("scopes", problem));
-            }
-        }
+        let problems = config.scopes.iter().filter_map(|s| check_scope(s).err());
+        errors.extend(problems.map(|problem| FieldError::new("scopes", problem)));
         errors.extend(strategy::validate(&setup));
         errors
     }
@@ -144,7 +141,7 @@ impl Minter for HttpMinter {
         let refresher = refresher(order.config.strategy);
         admitted(&setup, &order.config.token_url)?;
         setup.material.check_presence(refresher.schema())?;
-        let mut minted = refresher.refresh(&setup, &order.deadline).await?;
+        let mut minted = refresher.refresh(&setup.until(order.deadline)).await?;
         if minted.lifetime == Some(Duration::ZERO) {
             minted.lifetime = Some(ENDING);
         }
@@ -154,7 +151,7 @@ impl Minter for HttpMinter {
     async fn revoke(&self, order: RevokeOrder) -> Result<(), Failure> {
         let setup = self.setup(&order.config, &order.secrets);
         admitted(&setup, &order.config.revoke_url)?;
-        revocation::revoke(&setup, &order).await
+        revocation::revoke(&setup.until(order.deadline.clone()), &order).await
     }
 }
 
@@ -182,17 +179,16 @@ impl Prober for HttpMinter {
         if matches!(strategy, Strategy::Exec | Strategy::External) {
             return Err(none(format!("{strategy} sends no request")));
         }
-        let context = MintContext::new(&self.config).map_err(|e| none(e.to_string()))?;
-        let context = MintContext {
-            transport: context.transport.explaining(),
-            ..context
-        };
+        let mut context = MintContext::new(&self.config).map_err(|e| none(e.to_string()))?;
+        context.transport.explanation = Some(Mutex::default());
         let setup = Setup {
             context: &context,
             ..self.setup(&order.config, &order.secrets)
         };
         admitted(&setup, &order.config.token_url)?;
-        let ended = refresher(strategy).refresh(&setup, &order.deadline).await;
+        let ended = refresher(strategy)
+            .refresh(&setup.until(order.deadline))
+            .await;
         match (context.transport.explanation(), ended) {
             (Some(text), _) => Ok(text + &client::describe_response(&order.config.material)),
             (None, Err(failure)) => Err(failure),
@@ -203,7 +199,7 @@ impl Prober for HttpMinter {
     async fn finish_login(&self, order: MintOrder) -> Result<BTreeMap<String, Secret>, Failure> {
         let setup = self.setup(&order.config, &order.secrets);
         admitted(&setup, &order.config.token_url)?;
-        login::exchange_code(&setup, &order.deadline).await
+        login::exchange_code(&setup.until(order.deadline)).await
     }
 }
 
@@ -218,7 +214,7 @@ impl HttpMinter {
         for (_, url) in refresher(order.config.strategy).endpoints(&setup) {
             match self.context.transport.reach(&*order.deadline, &url).await {
                 Ok((issuer, status)) => signs.push(format!("{issuer} answers ({status})")),
-                Err(no) => return Some(Err(unreached(&order.config, no))),
+                Err(no) => return Some(Err(unreached(&setup, no))),
             }
         }
         (!signs.is_empty()).then(|| Ok(signs.join("; ")))
@@ -227,17 +223,12 @@ impl HttpMinter {
 
 /// Checks the endpoint again before it is used: the allowed endpoints may have changed.
 fn admitted(setup: &Setup<'_>, url: &str) -> Result<(), Failure> {
-    strategy::admit(setup, url)
-        .map_err(|refused| unreached(setup.config, NoAnswer::Refused(refused)))
+    strategy::admit(setup, url).map_err(|refused| unreached(setup, NoAnswer::Refused(refused)))
 }
 
-fn unreached(config: &RefreshConfig, no: NoAnswer) -> Failure {
-    let classifier = ErrorClassifier {
-        strategy: config.strategy,
-        redactor: &Redactor::default(),
-        proof: Proof::Static,
-    };
-    let mut failure = classifier.no_answer(no);
+fn unreached(setup: &Setup<'_>, no: NoAnswer) -> Failure {
+    let redactor = Redactor::default();
+    let mut failure = setup.classifier(&redactor, Proof::Static).no_answer(no);
     if failure.remedy.is_empty() {
         failure.remedy = UNREACHED.to_owned();
     }

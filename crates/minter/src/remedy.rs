@@ -27,7 +27,7 @@ pub(crate) fn remedy(class: FailureClass, strategy: Strategy, said: &IssuerError
         return text;
     }
     match class {
-        FailureClass::GrantRefused => refresher(strategy).grant().remedy,
+        FailureClass::GrantRefused => refresher(strategy).schema().remedy,
         FailureClass::ConfigRefused => config(&said.code),
         FailureClass::UnknownRefusal => {
             "check the token endpoint and the client's registration at the issuer"

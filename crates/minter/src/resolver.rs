@@ -1,11 +1,12 @@
 //! Resolves host names and rejects addresses that are not allowed. The check is done here because a second
 //! lookup could return other addresses: the client connects to the addresses that were checked.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use tokio::net::lookup_host;
 
 use crate::address::{AddressRules, setting};
 
@@ -22,7 +23,7 @@ pub(crate) type Lookup =
 pub(crate) struct AddressRefused {
     name: String,
     kind: &'static str,
-    address: std::net::IpAddr,
+    address: IpAddr,
 }
 
 #[derive(Clone)]
@@ -34,7 +35,8 @@ pub(crate) struct CheckedResolver {
 impl CheckedResolver {
     /// Uses the resolver of the operating system.
     pub(crate) fn system(rules: AddressRules) -> Self {
-        Self::new(rules, Arc::new(|name| Box::pin(system_lookup(name))))
+        let lookup = |name: String| async { Ok(lookup_host((name, 0)).await?.collect()) };
+        Self::new(rules, Arc::new(move |name| Box::pin(lookup(name))))
     }
 
     pub(crate) fn new(rules: AddressRules, lookup: Lookup) -> Self {
@@ -56,10 +58,6 @@ impl std::fmt::Debug for CheckedResolver {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CheckedResolver").finish_non_exhaustive()
     }
-}
-
-async fn system_lookup(name: String) -> std::io::Result<Vec<SocketAddr>> {
-    Ok(tokio::net::lookup_host((name, 0)).await?.collect())
 }
 
 impl Resolve for CheckedResolver {
@@ -84,11 +82,7 @@ impl Resolve for CheckedResolver {
 }
 
 /// Checks an address. `localhost` may use plain http, so it must resolve to loopback.
-fn check(
-    rules: &AddressRules,
-    name: &str,
-    address: std::net::IpAddr,
-) -> Result<(), AddressRefused> {
+fn check(rules: &AddressRules, name: &str, address: IpAddr) -> Result<(), AddressRefused> {
     let kind = match rules.check(address) {
         Ok(()) if name == "localhost" && !address.is_loopback() => "foreign",
         Ok(()) => return Ok(()),

@@ -245,7 +245,7 @@ pub(crate) fn read(
         false => "no access_token",
     };
     let token = token(found.wanted.and_then(text), missing)?;
-    let now = answer.date().unwrap_or(answer.received_at);
+    let now = answer.now();
     let earliest =
         |all: &[Value]| lifetime::earliest(all.iter().map(|value| lifetime::of_field(value, now)));
     let said = at(places.expiry).and_then(|expiry| lifetime::of_field(&expiry, now));

@@ -1,13 +1,10 @@
 //! Revokes tokens at an issuer ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)), with the same limits
 //! and checks as token requests.
 
-use std::sync::Arc;
-
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, RevokeOrder};
+use evermint_core::mint::{Failure, FailureClass, RevokeOrder};
 use evermint_core::secret::Secret;
 
-use crate::classify::ErrorClassifier;
-use crate::context::Setup;
+use crate::context::Attempt;
 use crate::exchange::{self, ExchangeRequest};
 use crate::response::UnusableResponse;
 use crate::strategy::refresher;
@@ -28,18 +25,16 @@ pub enum RevocationOutcome {
 }
 
 /// Revokes all tokens of the order. The grant is first, because most issuers then revoke its tokens.
-pub(crate) async fn revoke(setup: &Setup<'_>, order: &RevokeOrder) -> Result<(), Failure> {
-    let refresher = refresher(setup.config.strategy);
+pub(crate) async fn revoke(attempt: &Attempt<'_>, order: &RevokeOrder) -> Result<(), Failure> {
+    let refresher = refresher(attempt.config.strategy);
     let mut outcomes = Vec::new();
     if order.with_grant {
-        for token in refresher.grant_tokens(setup)? {
-            let revoked = refresher.revoke(setup, &order.deadline, &token, REFRESH_TOKEN);
-            outcomes.push(revoked.await?);
+        for token in refresher.grant_tokens(attempt)? {
+            outcomes.push(refresher.revoke(attempt, &token, REFRESH_TOKEN).await?);
         }
     }
     for token in &order.tokens {
-        let revoked = refresher.revoke(setup, &order.deadline, token, ACCESS_TOKEN);
-        outcomes.push(revoked.await?);
+        outcomes.push(refresher.revoke(attempt, token, ACCESS_TOKEN).await?);
     }
     match outcomes.is_empty() || outcomes.contains(&RevocationOutcome::Revoked) {
         true => Ok(()),
@@ -55,23 +50,16 @@ pub(crate) async fn revoke(setup: &Setup<'_>, order: &RevokeOrder) -> Result<(),
 
 /// Adds the token to an authenticated request, sends it to the revocation endpoint, and reads the result.
 pub(crate) async fn request(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
     mut request: ExchangeRequest,
     token: &Secret,
     hint: &str,
 ) -> Result<RevocationOutcome, Failure> {
-    request.url.clone_from(&setup.config.revoke_url);
-    request.form.add("token", token.expose());
+    request.url.clone_from(&attempt.config.revoke_url);
+    request.add_secret("token", token.expose());
     request.form.add("token_type_hint", hint);
-    request.redactor.add(token.expose());
-    let redactor = request.redactor.clone();
-    let classifier = ErrorClassifier {
-        strategy: setup.config.strategy,
-        redactor: &redactor,
-        proof: request.proof,
-    };
-    let (answer, _) = exchange::ask(setup, deadline, &classifier, request).await?;
+    let classifier = attempt.classifier(&request.redactor, request.proof);
+    let (answer, _) = exchange::ask(attempt, &classifier, &request).await?;
     if answer.status.is_success() {
         return Ok(RevocationOutcome::Revoked);
     }

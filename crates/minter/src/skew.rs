@@ -5,7 +5,6 @@
 //! assertions invalid.
 
 use std::collections::HashMap;
-use std::fmt;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -24,11 +23,13 @@ const CORRECTED_TO: Duration = Duration::from_secs(3_600);
 const ISSUERS_MAX: usize = 1024;
 
 /// The difference between two clocks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
 pub enum Skew {
     /// This replica's clock is ahead of the issuer's.
+    #[display("this replica's clock is {} s ahead of the issuer's", _0.as_secs())]
     Ahead(Duration),
     /// This replica's clock is behind the issuer's.
+    #[display("this replica's clock is {} s behind the issuer's", _0.as_secs())]
     Behind(Duration),
 }
 
@@ -47,20 +48,6 @@ impl Skew {
         match self {
             Self::Ahead(by) | Self::Behind(by) => by,
         }
-    }
-}
-
-impl fmt::Display for Skew {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (by, side) = match self {
-            Self::Ahead(by) => (by, "ahead of"),
-            Self::Behind(by) => (by, "behind"),
-        };
-        write!(
-            f,
-            "this replica's clock is {} s {side} the issuer's",
-            by.as_secs()
-        )
     }
 }
 

@@ -10,9 +10,8 @@ use evermint_core::mint::{Failure, FailureClass, MintDeadline};
 use evermint_core::secret::Secret;
 
 use crate::allowed_workspaces::TokenDirectory;
-use crate::context::Setup;
+use crate::context::{Attempt, Setup};
 use crate::deadline::within_deadline;
-use crate::exchange::Proof;
 use crate::material::{FieldError, bad_material};
 
 /// Maximum file size in bytes.
@@ -38,8 +37,9 @@ impl TokenFiles {
     pub fn check(&self, path: &str, workspace: Option<&Workspace>) -> Result<(), String> {
         let path = Path::new(path);
         let is_plain = path.is_absolute() && !path.components().any(|c| c.as_os_str() == "..");
-        let allowed = self.directories.iter().filter(|dir| dir.allows(workspace));
-        let allowed: Vec<&Path> = allowed.map(TokenDirectory::path).collect();
+        let allowed = self.directories.iter();
+        let allowed = allowed.filter(|dir| dir.workspace.allows(workspace));
+        let allowed: Vec<&Path> = allowed.map(|dir| &*dir.path).collect();
         if is_plain && allowed.iter().any(|dir| path.starts_with(dir)) {
             return Ok(());
         }
@@ -79,17 +79,15 @@ impl TokenFiles {
     fn read_now(&self, field: &str, path: &str) -> Result<Secret, Failure> {
         let refused = |problem: String| {
             Failure {
-            class: FailureClass::ConfigRefused,
-            cause: format!("material {field} {problem}"),
             remedy: "correct the path, or allow its directory in issuers.token_file_dirs on every replica".to_owned(),
-            retry_after_ms: None,
+            ..bad_material(field, &problem)
         }
         };
         let unread = |problem| unread(field, problem);
         self.check(path, None).map_err(refused)?;
         let resolved = std::fs::canonicalize(path).map_err(|e| unread(cannot(&e)))?;
         let below = |dir: &TokenDirectory| {
-            std::fs::canonicalize(dir.path()).is_ok_and(|dir| resolved.starts_with(dir))
+            std::fs::canonicalize(&dir.path).is_ok_and(|dir| resolved.starts_with(dir))
         };
         if !self.directories.iter().any(below) {
             let problem = "leads out of the directories in issuers.token_file_dirs";
@@ -116,38 +114,19 @@ impl TokenFiles {
     }
 }
 
-/// A foreign token, from material or from a token file.
-pub(crate) struct Presented {
-    pub(crate) token: Secret,
-    pub(crate) proof: Proof,
+impl Attempt<'_> {
+    /// See [`TokenFiles::read`].
+    pub(crate) async fn read_token_file(
+        &self,
+        field: &'static str,
+        path: &str,
+    ) -> Result<Secret, Failure> {
+        let files = &self.context.token_files;
+        files.read(&*self.deadline, field, path).await
+    }
 }
 
 impl Setup<'_> {
-    /// The token in the material `value`, or in the file that the material `file` names.
-    ///
-    /// # Errors
-    /// If there is neither, and those of [`TokenFiles::read`].
-    pub(crate) async fn presented(
-        &self,
-        deadline: &dyn MintDeadline,
-        value: &'static str,
-        file: &'static str,
-    ) -> Result<Presented, Failure> {
-        if let Some(token) = self.material.secret(value) {
-            return Ok(Presented {
-                token: token.clone(),
-                proof: Proof::Static,
-            });
-        }
-        let path = self.material.get(file);
-        let path = path.ok_or_else(|| bad_material(value, "is missing"))?;
-        let token = self.context.token_files.read(deadline, file, path).await?;
-        Ok(Presented {
-            token,
-            proof: Proof::FromFile,
-        })
-    }
-
     /// Checks the path in the material `file`, if it exists.
     pub(crate) fn check_path(&self, file: &'static str) -> Option<FieldError> {
         let problem = self.check_token_file(self.material.get(file)?);

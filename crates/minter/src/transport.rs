@@ -10,7 +10,6 @@
 //!
 //! A proxy gets a `CONNECT` request and then forwards bytes, so it sees the issuer's name but not the request.
 
-use std::collections::BTreeSet;
 use std::io::Read;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,7 +20,9 @@ use evermint_core::cause::{find_cause, root_cause};
 use evermint_core::mint::MintDeadline;
 use evermint_core::proxy::{Proxies, Proxy};
 use flate2::read::{GzDecoder, ZlibDecoder};
-use http::header::{ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, DATE};
+use http::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, DATE, InvalidHeaderValue,
+};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode};
 use reqwest::redirect::Policy;
 use serde::de::IgnoredAny;
@@ -33,7 +34,7 @@ use crate::deadline::{
     DeadlineBody, NotWritten, ResponseDeadline, RevokeOnDrop, SendRight, within_deadline,
 };
 use crate::endpoint::{CheckedEndpoint, EndpointRefused, EndpointRules};
-use crate::form::EncodedForm;
+use crate::form::{EncodedForm, append};
 use crate::issuer_limiter::{IssuerLimiter, IssuerLimiters, IssuerPermit, LimitError};
 use crate::resolver::{AddressRefused, CheckedResolver};
 use crate::{Error, lifetime};
@@ -57,16 +58,16 @@ pub struct Transport {
     /// The clients for each proxy.
     proxied: Vec<(Proxy, reqwest::Client)>,
     resolver: CheckedResolver,
-    rules: EndpointRules,
-    limiters: IssuerLimiters,
+    pub(crate) rules: EndpointRules,
+    pub(crate) limiters: IssuerLimiters,
     /// Receives the description of the first request, which is not sent then.
-    explanation: Option<Mutex<Option<String>>>,
+    pub(crate) explanation: Option<Mutex<Option<String>>>,
 }
 
 /// An HTTP request before it is sent.
 pub struct IssuerRequest {
     method: Method,
-    url: String,
+    pub(crate) url: String,
     headers: HeaderMap,
     body: Option<Bytes>,
 }
@@ -89,9 +90,7 @@ impl IssuerRequest {
 
     /// A POST request with the bytes of a form that was signed.
     pub fn form_bytes(url: impl Into<String>, body: Bytes) -> Self {
-        Self::bare(Method::POST, url)
-            .header(CONTENT_TYPE, FORM)
-            .body(body)
+        Self::post(url, FORM, body)
     }
 
     /// A POST request with JSON.
@@ -102,9 +101,13 @@ impl IssuerRequest {
 
     /// A POST request with encoded JSON.
     pub fn json_bytes(url: impl Into<String>, body: Bytes) -> Self {
-        Self::bare(Method::POST, url)
-            .header(CONTENT_TYPE, JSON)
-            .body(body)
+        Self::post(url, JSON, body)
+    }
+
+    fn post(url: impl Into<String>, content_type: HeaderValue, body: Bytes) -> Self {
+        let mut request = Self::bare(Method::POST, url);
+        request.body = Some(body);
+        request.header(CONTENT_TYPE, content_type)
     }
 
     /// Sets all of these headers.
@@ -113,14 +116,16 @@ impl IssuerRequest {
         self
     }
 
+    /// Sets the `Authorization` header for a bearer token.
+    pub(crate) fn bearer(self, token: &[u8]) -> Result<Self, InvalidHeaderValue> {
+        let mut value = HeaderValue::from_bytes(&Zeroizing::new([b"Bearer ", token].concat()))?;
+        value.set_sensitive(true);
+        Ok(self.header(AUTHORIZATION, value))
+    }
+
     /// Sets a header.
     pub fn header(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.insert(name, value);
-        self
-    }
-
-    fn body(mut self, body: Bytes) -> Self {
-        self.body = Some(body);
         self
     }
 }
@@ -147,6 +152,11 @@ pub struct IssuerResponse {
 }
 
 impl IssuerResponse {
+    /// The time of the response on the issuer's clock, or else on this replica's.
+    pub(crate) fn now(&self) -> SystemTime {
+        self.date().unwrap_or(self.received_at)
+    }
+
     /// The issuer's clock, from the header `Date`.
     pub fn date(&self) -> Option<SystemTime> {
         lifetime::http_date(self.headers.get(DATE)?.to_str().ok()?)
@@ -223,7 +233,7 @@ impl Transport {
                 .no_zstd()
                 .no_deflate()
                 .referer(false)
-                .connect_timeout(config.connect_timeout());
+                .connect_timeout(Duration::from_millis(config.connect_timeout_ms));
             match certificates.is_empty() {
                 true => builder,
                 false => builder.tls_certs_merge(certificates.clone()),
@@ -252,14 +262,6 @@ impl Transport {
             limiters: IssuerLimiters::new(config),
             explanation: None,
         })
-    }
-
-    /// Describes the first request instead of sending it.
-    pub(crate) fn explaining(self) -> Self {
-        Self {
-            explanation: Some(Mutex::default()),
-            ..self
-        }
     }
 
     /// The description of the first request.
@@ -294,32 +296,6 @@ impl Transport {
         Ok((client, way))
     }
 
-    /// Checks the URL of a token endpoint.
-    ///
-    /// # Errors
-    /// [`EndpointRefused`] contains the reason.
-    pub fn check_endpoint(&self, url: &str) -> Result<(), EndpointRefused> {
-        self.rules.check(url).map(|_| ())
-    }
-
-    /// Checks the token endpoint of a refresh: the URL, and that it is in `fixed` or allowed in the
-    /// configuration.
-    ///
-    /// # Errors
-    /// [`EndpointRefused`] contains the reason.
-    pub(crate) fn admit(&self, url: &str, fixed: &BTreeSet<String>) -> Result<(), EndpointRefused> {
-        self.rules.admit(url, fixed)
-    }
-
-    /// Whether the configuration allows this token endpoint explicitly.
-    pub(crate) fn is_listed(&self, url: &str) -> bool {
-        self.rules.is_listed(url)
-    }
-
-    pub(crate) fn breakers(&self) -> Vec<(String, bool)> {
-        self.limiters.breakers()
-    }
-
     /// The limiter of an endpoint's issuer; `None` if the endpoint is not allowed.
     pub(crate) fn limiter(&self, url: &str) -> Option<Arc<IssuerLimiter>> {
         let endpoint = self.rules.resolve_override(url).ok()?;
@@ -351,9 +327,6 @@ impl Transport {
     }
 
     /// Sends a request at most once, and only before the deadline.
-    ///
-    /// # Errors
-    /// [`NoAnswer`].
     pub async fn send(
         &self,
         deadline: &Arc<dyn MintDeadline>,
@@ -440,7 +413,9 @@ async fn exchange(
         }
     };
     let mut response = wire.headers(headers).send().await?;
-    let mut body = Some(Zeroizing::new(Vec::with_capacity(expected(&response))));
+    let expected = response.content_length().unwrap_or(4096);
+    let capacity = expected.min(ANSWER_MAX as u64) as usize;
+    let mut body = Some(Zeroizing::new(Vec::with_capacity(capacity)));
     while let Some(chunk) = response.chunk().await? {
         body = body.take().and_then(|mut body| {
             append(&mut body, &chunk);
@@ -496,25 +471,6 @@ fn inflate(mut from: impl Read, to: &mut Zeroizing<Vec<u8>>) -> std::io::Result<
 
 mod explain;
 mod reach;
-
-/// Initial capacity for the body.
-fn expected(response: &reqwest::Response) -> usize {
-    let length = response.content_length().unwrap_or(4096);
-    usize::try_from(length)
-        .unwrap_or(ANSWER_MAX)
-        .min(ANSWER_MAX)
-}
-
-/// Appends without leaving a copy in freed memory.
-fn append(body: &mut Zeroizing<Vec<u8>>, chunk: &[u8]) {
-    if body.capacity() - body.len() < chunk.len() {
-        let room = (body.len() + chunk.len()).next_power_of_two();
-        let mut larger = Zeroizing::new(Vec::with_capacity(room));
-        larger.extend_from_slice(body);
-        *body = larger;
-    }
-    body.extend_from_slice(chunk);
-}
 
 fn unsent(cause: String) -> NoAnswer {
     NoAnswer::Unsent {

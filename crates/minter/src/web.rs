@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::config::Config;
-use crate::transport::{IssuerRequest, IssuerResponse, NoAnswer, Transport};
+use crate::transport::{IssuerRequest, NoAnswer, Transport};
 use crate::{ANSWER_MAX, Error};
 
 /// Timeout of one download.
@@ -23,8 +23,8 @@ pub struct WebClient(Transport);
 pub(crate) struct WebDeadline(Instant);
 
 impl WebDeadline {
-    pub(crate) fn after(time: Duration) -> Self {
-        Self(Instant::now() + time)
+    pub(crate) fn after(time: Duration) -> Arc<dyn MintDeadline> {
+        Arc::new(Self(Instant::now() + time))
     }
 }
 
@@ -64,26 +64,19 @@ impl WebClient {
     }
 
     async fn read(&self, outgoing: IssuerRequest, url: &str) -> Result<Vec<u8>, String> {
-        let answer = self.ask(outgoing, TIME).await?;
+        let deadline = WebDeadline::after(TIME);
+        let answer = self.0.send(&deadline, outgoing).await;
+        let answer = answer.map_err(|no| match no {
+            NoAnswer::Refused(refused) => format!("the endpoint {}", refused.0),
+            // The texts below mention the mint's deadline.
+            _ if deadline.passed() => format!("no response within {} s", TIME.as_secs()),
+            NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,
+        })?;
         if !answer.status.is_success() {
             return Err(format!("{url} answered {}", answer.status));
         }
         let body = answer.body;
         let body = body.ok_or_else(|| format!("{url} answered more than {ANSWER_MAX} bytes"))?;
         Ok(body.to_vec())
-    }
-
-    async fn ask(&self, outgoing: IssuerRequest, time: Duration) -> Result<IssuerResponse, String> {
-        let until = Arc::new(WebDeadline::after(time));
-        let deadline: Arc<dyn MintDeadline> = Arc::clone(&until) as _;
-        self.0
-            .send(&deadline, outgoing)
-            .await
-            .map_err(|no| match no {
-                NoAnswer::Refused(refused) => format!("the endpoint {}", refused.0),
-                // The texts below mention the mint's deadline.
-                _ if until.passed() => format!("no response within {} s", time.as_secs()),
-                NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,
-            })
     }
 }

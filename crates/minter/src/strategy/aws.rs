@@ -12,7 +12,7 @@ use super::Outputs;
 use crate::context::Setup;
 use crate::form::EncodedForm;
 use crate::lifetime;
-use crate::material::{FieldError, MaterialField, MaterialFormat, list};
+use crate::material::{FieldError, MaterialField, MaterialFormat, ensure, list};
 use crate::response::UnusableResponse;
 use crate::transport::IssuerResponse;
 
@@ -35,72 +35,62 @@ const SESSION_TOKEN: &str = "session_token";
 
 /// The role and the session parameters.
 pub(crate) const FIELDS: &[MaterialField] = &[
-    MaterialField::public(
-        ROLE_ARN,
-        MaterialFormat::Line,
-        "the role to assume: arn:aws:iam::…:role/…",
-    )
-    .required()
-    .checked(
-        |arn| match arn.starts_with("arn:") && arn.contains(":role/") {
-            true => Ok(()),
-            false => Err("is not the ARN of a role: arn:aws:iam::ACCOUNT:role/NAME".to_owned()),
-        },
-    ),
+    MaterialField::public(ROLE_ARN, "the role to assume: arn:aws:iam::…:role/…")
+        .required()
+        .checked(|arn| {
+            ensure(
+                arn.starts_with("arn:") && arn.contains(":role/"),
+                "is not the ARN of a role: arn:aws:iam::ACCOUNT:role/NAME",
+            )
+        }),
     MaterialField::public(
         REGION,
-        MaterialFormat::Line,
         "the region of the STS endpoint, such as eu-central-1",
     )
     .checked(check_region),
     MaterialField::public(
         SESSION_NAME,
-        MaterialFormat::Line,
         "the session name in AWS CloudTrail; default: evermint",
     )
     .checked(|name| {
         let fits = |c: char| c.is_ascii_alphanumeric() || "_+=,.@-".contains(c);
-        match (2..=64).contains(&name.len()) && name.chars().all(fits) {
-            true => Ok(()),
-            false => Err("must be 2 to 64 letters, digits and _+=,.@-".to_owned()),
-        }
+        ensure(
+            (2..=64).contains(&name.len()) && name.chars().all(fits),
+            "must be 2 to 64 letters, digits and _+=,.@-",
+        )
     }),
     MaterialField::public(
         DURATION,
-        MaterialFormat::Number,
         "session duration in seconds, 900 to 43200 and at most the role's maximum; default: 3600",
     )
+    .format(MaterialFormat::Number)
     .checked(|text| match text.parse::<u32>() {
         Ok(900..=43_200) => Ok(()),
         _ => Err("must be 900 to 43200".to_owned()),
     }),
     MaterialField::public(
         POLICY,
-        MaterialFormat::Json,
         "a session policy: the session may do what both the policy and the role allow",
-    ),
+    )
+    .format(MaterialFormat::Json),
     MaterialField::public(
         POLICY_ARNS,
-        MaterialFormat::Line,
         "managed policies that restrict the session, at most 10, separated by commas",
     )
     .checked(|text| {
         let arns = list(text);
-        match arns.len() <= POLICY_ARNS_MAX && arns.iter().all(|arn| arn.starts_with("arn:")) {
-            true => Ok(()),
-            false => Err(format!(
-                "must be at most {POLICY_ARNS_MAX} ARNs, separated by commas"
-            )),
-        }
+        let are_arns = arns.iter().all(|arn| arn.starts_with("arn:"));
+        let problem = format!("must be at most {POLICY_ARNS_MAX} ARNs, separated by commas");
+        ensure(arns.len() <= POLICY_ARNS_MAX && are_arns, &problem)
     }),
 ];
 
 pub(crate) fn check_region(region: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
-    match region.len() <= 32 && region.chars().all(is_plain) {
-        true => Ok(()),
-        false => Err("is not a region; example: eu-central-1".to_owned()),
-    }
+    ensure(
+        region.len() <= 32 && region.chars().all(is_plain),
+        "is not a region; example: eu-central-1",
+    )
 }
 
 /// The STS endpoint: the configured one, or that of the region.
@@ -228,15 +218,13 @@ pub(crate) fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> 
             "credentials that are empty or contain invalid characters",
         ));
     }
+    let lifetime = lifetime::until_rfc3339(&session.expiration, answer.now());
     Ok(Minted {
         extra_outputs: BTreeMap::from([
             (SECRET_KEY.to_owned(), session.secret_access_key),
             (SESSION_TOKEN.to_owned(), session.session_token),
         ]),
-        ..Minted::new(
-            session.access_key_id,
-            lifetime::until_timestamp(&session.expiration, answer),
-        )
+        ..Minted::new(session.access_key_id, lifetime)
     })
 }
 

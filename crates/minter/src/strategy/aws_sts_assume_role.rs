@@ -2,7 +2,6 @@
 //! ([AssumeRole](https://docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html)). AWS's own library
 //! signs the request, and this crate's transport sends it.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
@@ -10,16 +9,14 @@ use aws_credential_types::Credentials;
 use aws_sigv4::http_request::{SignableBody, SignableRequest, SigningSettings, sign};
 use aws_sigv4::sign::v4;
 use aws_smithy_runtime_api::client::identity::Identity;
-use bytes::Bytes;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
-use http::{HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 
-use super::{CredentialRefresher, Grant, Outputs, aws};
-use crate::classify::ErrorClassifier;
-use crate::context::Setup;
-use crate::exchange::{Proof, send};
-use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
+use super::{CredentialRefresher, Outputs, aws};
+use crate::context::{Attempt, Setup};
+use crate::exchange::Proof;
+use crate::material::{FieldError, MaterialField, StrategySchema, bad_material, ensure};
 use crate::redact::Redactor;
 use crate::transport::IssuerRequest;
 
@@ -32,38 +29,30 @@ pub(crate) const SECRET_KEY: &str = "secret_access_key";
 pub(crate) const SESSION_TOKEN: &str = "session_token";
 const EXTERNAL_ID: &str = "external_id";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::AwsStsAssumeRole,
+    refused: FailureClass::ConfigRefused,
+    remedy: "check the keys and the role, and configure the refresh again",
+    is_revocable: false,
     parts: &[
         &[
-            MaterialField::public(
-                KEY_ID,
-                MaterialFormat::Line,
-                "the id of the access key that may assume the role",
-            )
-            .required(),
-            MaterialField::secret(
-                SECRET_KEY,
-                MaterialFormat::Line,
-                "the secret of the access key",
-            )
-            .required(),
+            MaterialField::public(KEY_ID, "the id of the access key that may assume the role")
+                .required(),
+            MaterialField::secret(SECRET_KEY, "the secret of the access key").required(),
             MaterialField::secret(
                 SESSION_TOKEN,
-                MaterialFormat::Line,
                 "the session token of the access key, if it belongs to a session",
             ),
             MaterialField::public(
                 EXTERNAL_ID,
-                MaterialFormat::Line,
                 "the external id that the role's trust policy requires",
             )
             .checked(|id| {
                 let fits = |c: char| c.is_ascii_alphanumeric() || "_+=,.@:/-".contains(c);
-                match (2..=1224).contains(&id.len()) && id.chars().all(fits) {
-                    true => Ok(()),
-                    false => Err("must be 2 to 1224 letters, digits and _+=,.@:/-".to_owned()),
-                }
+                ensure(
+                    (2..=1224).contains(&id.len()) && id.chars().all(fits),
+                    "must be 2 to 1224 letters, digits and _+=,.@:/-",
+                )
             }),
         ],
         aws::FIELDS,
@@ -72,15 +61,8 @@ const SCHEMA: MaterialSchema = MaterialSchema {
 
 #[async_trait]
 impl CredentialRefresher for AwsStsAssumeRole {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::ConfigRefused,
-            remedy: "check the keys and the role, and configure the refresh again",
-        }
     }
 
     fn outputs(&self) -> Outputs {
@@ -100,51 +82,31 @@ impl CredentialRefresher for AwsStsAssumeRole {
         errors
     }
 
-    fn is_revocable(&self) -> bool {
-        false
-    }
-
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let url = aws::url(setup);
-        let mut form = aws::form(setup, "AssumeRole");
-        form.add_some("ExternalId", setup.material.get(EXTERNAL_ID));
-        let outgoing = signed(setup, &url, form.into_bytes())?;
-        let redactor = Redactor::new(setup.material.secrets());
-        let classifier = ErrorClassifier {
-            strategy: Strategy::AwsStsAssumeRole,
-            redactor: &redactor,
-            proof: Proof::Timestamped,
-        };
-        let answer = send(setup, deadline, &classifier, &url, outgoing).await?;
-        aws::read(&answer).map_err(|why| classifier.answer(&answer, why))
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let url = aws::url(attempt);
+        let mut form = aws::form(attempt, "AssumeRole");
+        form.add_some("ExternalId", attempt.material.get(EXTERNAL_ID));
+        let body = form.into_bytes();
+        let signature = signature(attempt, &url, &[("content-type", FORM)], &body)?;
+        let request = IssuerRequest::form_bytes(url, body).headers(&signature);
+        let redactor = Redactor::new(attempt.material.secrets());
+        attempt
+            .call(request, &redactor, Proof::Timestamped, aws::read)
+            .await
     }
 }
 
 const FORM: &str = "application/x-www-form-urlencoded";
 
-/// Signs the request with
-/// [version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html), using AWS's clock if
-/// its difference is known.
-fn signed(setup: &Setup<'_>, url: &str, body: Bytes) -> Result<IssuerRequest, Failure> {
-    let headers = signature(setup, url, &[("content-type", FORM)], &body)?;
-    let mut outgoing = IssuerRequest::form_bytes(url, body);
-    for (name, value) in headers {
-        outgoing = outgoing.header(name, value);
-    }
-    Ok(outgoing)
-}
-
 /// The headers with the signature of a POST request to STS, by the access key in the material. `headers` are signed, too.
+/// Uses [version 4](https://docs.aws.amazon.com/IAM/latest/UserGuide/reference_sigv.html), and AWS's clock if its
+/// difference is known.
 pub(crate) fn signature(
     setup: &Setup<'_>,
     url: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Result<Vec<(HeaderName, HeaderValue)>, Failure> {
+) -> Result<HeaderMap, Failure> {
     let material = &setup.material;
     let identity: Identity = Credentials::new(
         material.require(KEY_ID)?,
@@ -167,7 +129,7 @@ fn sign_parts(
     url: &str,
     headers: &[(&str, &str)],
     body: &[u8],
-) -> Result<Vec<(HeaderName, HeaderValue)>, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<HeaderMap, Box<dyn std::error::Error + Send + Sync>> {
     let params = v4::SigningParams::builder()
         .identity(identity)
         .region(region)

@@ -4,20 +4,19 @@
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::mint::{Failure, FailureClass, MintDeadline};
+use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use evermint_core::secret::Secret;
 use evermint_core::time::millis;
-use http::{HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use serde_json::Value;
 use url::form_urlencoded::byte_serialize;
 
 use super::entra;
 use crate::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, certificate_of};
-use crate::context::Setup;
+use crate::context::{Attempt, Setup};
 use crate::exchange::{ExchangeRequest, Proof, RequestAuth};
 use crate::form::{EncodedForm, basic};
 use crate::lifetime;
@@ -48,59 +47,43 @@ const ASSERTION_TYPE: &str = "urn:ietf:params:oauth:client-assertion-type:jwt-be
 /// Validity of client assertions.
 const ASSERTION_LIFETIME: Duration = Duration::from_secs(300);
 
-pub(crate) const CLIENT_ID: MaterialField = MaterialField::public(
-    ID,
-    MaterialFormat::Line,
-    "the client's id, as registered at the issuer",
-);
+pub(crate) const CLIENT_ID: MaterialField =
+    MaterialField::public(ID, "the client's id, as registered at the issuer");
 
 /// The material for client authentication.
 pub(crate) const AUTHENTICATION: &[MaterialField] = &[
-    MaterialField::secret(
-        SECRET,
-        MaterialFormat::Line,
-        "the client's secret; a public client has none",
-    ),
+    MaterialField::secret(SECRET, "the client's secret; a public client has none"),
     MaterialField::secret(
         NEXT,
-        MaterialFormat::Line,
         "a second client secret: used when the issuer rejects the current one, which makes a change of secrets possible without a failure",
     ),
-    MaterialField::secret(
-        KEY,
-        MaterialFormat::Pem,
-        "the client's private key, for private_key_jwt",
-    )
-    .checked(|pem| AssertionSigner::new(pem).map(drop)),
+    MaterialField::secret(KEY, "the client's private key, for private_key_jwt")
+        .format(MaterialFormat::Pem)
+        .checked(|pem| AssertionSigner::new(pem).map(drop)),
     MaterialField::public(
         FILE,
-        MaterialFormat::Path,
         "a file on the replicas with a client assertion (workload identity)",
-    ),
+    )
+    .format(MaterialFormat::Path),
     MaterialField::public(
         AUTH,
-        MaterialFormat::OneOf(&[POST, BASIC, KEY_JWT]),
         "the client authentication method; default: client_secret_post, or private_key_jwt with a key",
-    ),
-    MaterialField::public(
-        KEY_ID,
-        MaterialFormat::Line,
-        "the id of the client's private key",
-    ),
+    )
+    .format(MaterialFormat::OneOf(&[POST, BASIC, KEY_JWT])),
+    MaterialField::public(KEY_ID, "the id of the client's private key"),
     MaterialField::public(
         ALGORITHM,
-        MaterialFormat::OneOf(ALGORITHMS),
         "the signature algorithm of assertions; default: the one that matches the key",
-    ),
+    )
+    .format(MaterialFormat::OneOf(ALGORITHMS)),
     MaterialField::public(
         CERTIFICATE,
-        MaterialFormat::Pem,
         "the certificate of the client's private key, for Microsoft Entra",
     )
+    .format(MaterialFormat::Pem)
     .checked(|pem| certificate_of(pem).map(drop)),
     MaterialField::public(
         ASSERTION_AUDIENCE,
-        MaterialFormat::Line,
         "the audience of client assertions; default: the token endpoint",
     ),
 ];
@@ -109,14 +92,9 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
 pub(crate) const TARGET: &[MaterialField] = &[
     MaterialField::public(
         "audience",
-        MaterialFormat::Line,
         "the audience of the token, for issuers that require it (Auth0 and others)",
     ),
-    MaterialField::public(
-        "resource",
-        MaterialFormat::Line,
-        "the resource of the token (RFC 8707)",
-    ),
+    MaterialField::public("resource", "the resource of the token (RFC 8707)"),
 ];
 
 const GRANT_TYPE: &str = "grant_type";
@@ -140,35 +118,27 @@ const MEANINGS: [(&str, FailureClass); 3] = [
 pub(crate) const DIALECT: &[MaterialField] = &[
     MaterialField::public(
         GRANT_TYPE,
-        MaterialFormat::Line,
         "the issuer's own grant type, such as Zoom's account_credentials",
     ),
-    MaterialField::public(
-        REQUEST_FORMAT,
-        MaterialFormat::OneOf(&["form", "json"]),
-        "the encoding of the request; default: form",
-    ),
+    MaterialField::public(REQUEST_FORMAT, "the encoding of the request; default: form")
+        .format(MaterialFormat::OneOf(&["form", "json"])),
     MaterialField::public(
         TOKEN_FIELD,
-        MaterialFormat::Line,
         "the field of the response with the token, such as id_token or authed_user.access_token; default: access_token",
     )
     .checked(check_path),
     MaterialField::public(
         REFRESH_TOKEN_FIELD,
-        MaterialFormat::Line,
         "the field of the response with a new refresh token; default: refresh_token",
     )
     .checked(check_path),
     MaterialField::public(
         EXPIRY_FIELD,
-        MaterialFormat::Line,
         "the field of the response with the lifetime or the expiry of the token; default: expires_in and similar names",
     )
     .checked(check_path),
     MaterialField::public(
         RETRY_HEADER,
-        MaterialFormat::Line,
         "the header that says how long to wait after too many requests; default: retry-after, or the reset of a rate limit",
     )
     .checked(|name| match HeaderName::from_str(name) {
@@ -177,12 +147,10 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     }),
     MaterialField::public(
         "param.*",
-        MaterialFormat::Line,
         "an additional parameter of the request: param.account_id=…",
     ),
     MaterialField::public(
         "header.*",
-        MaterialFormat::Line,
         "an additional header of the request: header.notion-version=…",
     )
     .checked(|text| match HeaderValue::from_str(text) {
@@ -191,9 +159,9 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     }),
     MaterialField::public(
         "error.*",
-        MaterialFormat::OneOf(&[MEANINGS[0].0, MEANINGS[1].0, MEANINGS[2].0]),
         "the meaning of the issuer's own error code: the grant has ended, the client or the request is wrong, or try later: error.token_revoked=grant",
-    ),
+    )
+    .format(MaterialFormat::OneOf(&[MEANINGS[0].0, MEANINGS[1].0, MEANINGS[2].0])),
 ];
 
 /// The meaning of an error code, if the material contains it.
@@ -216,7 +184,7 @@ fn check_path(path: &str) -> Result<(), String> {
 /// The time to wait after too many requests, if the material names the header with it.
 pub(crate) fn requested_delay(material: &Material<'_>, answer: &IssuerResponse) -> Option<u64> {
     let value = answer.headers.get(material.get(RETRY_HEADER)?)?;
-    let now = answer.date().unwrap_or(answer.received_at);
+    let now = answer.now();
     let requested_delay = lifetime::of_field(&Value::from(value.to_str().ok()?), now)?;
     Some(millis(requested_delay).min(RETRY_AFTER_MAX_MS))
 }
@@ -254,39 +222,24 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
         let problem = format!("excludes {}: give one of them", proofs[1..].join(" and "));
         errors.push(FieldError::new(proofs[0], problem));
     }
-    match material.get(AUTH) {
-        Some(POST | BASIC) if !material.has(SECRET) => {
-            let problem =
-                "needs a client_secret; a public client has none and needs no client_auth";
-            errors.push(FieldError::new(AUTH, problem));
-        }
-        Some(KEY_JWT) if !material.has(KEY) => {
-            let problem = "needs a client_private_key";
-            errors.push(FieldError::new(AUTH, problem));
-        }
-        _ => {}
-    }
+    let mut reject = |is_wrong: bool, field: &str, problem: &str| {
+        errors.extend(is_wrong.then(|| FieldError::new(field, problem)));
+    };
+    let (auth, has) = (material.get(AUTH), |name| material.has(name));
+    let problem = "needs a client_secret; a public client has none and needs no client_auth";
+    let sends_secret = matches!(auth, Some(POST | BASIC));
+    reject(sends_secret && !has(SECRET), AUTH, problem);
+    let problem = "needs a client_private_key";
+    reject(auth == Some(KEY_JWT) && !has(KEY), AUTH, problem);
     for name in [KEY_ID, ALGORITHM, CERTIFICATE, ASSERTION_AUDIENCE] {
-        if material.has(name) && !material.has(KEY) {
-            errors.push(FieldError::new(name, "needs a client_private_key"));
-        }
+        reject(has(name) && !has(KEY), name, problem);
     }
-    if material.has(NEXT) && !material.has(SECRET) {
-        let problem = format!("is only for a second secret; the first one is {SECRET}");
-        errors.push(FieldError::new(NEXT, problem));
-    }
-    if material.has(ALGORITHM) && material.has(CERTIFICATE) {
-        let problem = "is always PS256 with a client_certificate; remove it";
-        errors.push(FieldError::new(ALGORITHM, problem));
-    }
+    let problem = "is only for a second secret; the first one is client_secret";
+    reject(has(NEXT) && !has(SECRET), NEXT, problem);
+    let problem = "is always PS256 with a client_certificate; remove it";
+    reject(has(ALGORITHM) && has(CERTIFICATE), ALGORITHM, problem);
     // An invalid key is reported by the check of its own field.
-    if material
-        .get(KEY)
-        .is_some_and(|pem| AssertionSigner::new(pem).is_ok())
-        && let Err((field, problem)) = signer(material)
-    {
-        errors.push(FieldError::new(field, problem));
-    }
+    errors.extend(signer(material).err().filter(|error| error.field != KEY));
     errors.extend(setup.check_path(FILE));
     errors
 }
@@ -328,16 +281,15 @@ pub(crate) fn check_proof(material: &Material<'_>) -> Option<FieldError> {
 /// # Errors
 /// If material is invalid or a token file cannot be read.
 pub(crate) async fn request(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
     grant_type: &str,
 ) -> Result<ExchangeRequest, Failure> {
-    let material = &setup.material;
+    let material = &attempt.material;
     // The issuer's own grant type replaces the one for refreshes, not the ones for logins.
     let is_login = matches!(grant_type, AUTHORIZATION_CODE | DEVICE_CODE);
     let own = material.get(GRANT_TYPE).filter(|_| !is_login);
     let grant_type = own.unwrap_or(grant_type);
-    let mut request = prove(setup, deadline, EncodedForm::new(grant_type)).await?;
+    let mut request = prove(attempt, EncodedForm::new(grant_type)).await?;
     request.is_json = material.get(REQUEST_FORMAT) == Some("json");
     let place = |name: &str| material.get(name).map(str::to_owned);
     if let Some(field) = place(TOKEN_FIELD) {
@@ -348,20 +300,27 @@ pub(crate) async fn request(
     for (name, text) in material.with_prefix(PARAMETER) {
         request.form.add(name, text);
     }
-    for (name, text) in material.with_prefix(HEADER) {
-        if let (Ok(name), Ok(mut text)) = (name.parse::<HeaderName>(), text.parse::<HeaderValue>())
-        {
-            text.set_sensitive(true);
-            request.headers.insert(name, text);
-        }
-    }
+    request.headers = sensitive_headers(material.with_prefix(HEADER));
     // The login page got the scopes.
-    if !setup.config.scopes.is_empty() && !is_login {
-        request.form.add("scope", setup.config.scopes.join(" "));
+    if !attempt.config.scopes.is_empty() && !is_login {
+        request.form.add("scope", attempt.config.scopes.join(" "));
     }
     request.form.add_some("audience", material.get("audience"));
     request.form.add_some("resource", material.get("resource"));
     Ok(request)
+}
+
+/// Parses headers whose values may be secret, and skips invalid ones.
+pub(crate) fn sensitive_headers<'a>(texts: impl Iterator<Item = (&'a str, &'a str)>) -> HeaderMap {
+    let mut headers = HeaderMap::new();
+    for (name, text) in texts {
+        if let (Ok(name), Ok(mut text)) = (HeaderName::from_str(name), HeaderValue::from_str(text))
+        {
+            text.set_sensitive(true);
+            headers.insert(name, text);
+        }
+    }
+    headers
 }
 
 /// Starts a request with a form and client authentication.
@@ -369,17 +328,12 @@ pub(crate) async fn request(
 /// # Errors
 /// See [`request`].
 pub(crate) async fn prove(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
+    attempt: &Attempt<'_>,
     form: EncodedForm,
 ) -> Result<ExchangeRequest, Failure> {
-    let mut request = ExchangeRequest {
-        url: entra::token_url(setup),
-        form,
-        redactor: Redactor::new(setup.material.secrets()),
-        ..ExchangeRequest::default()
-    };
-    authenticate(setup, deadline, &mut request).await?;
+    let redactor = Redactor::new(attempt.material.secrets());
+    let mut request = ExchangeRequest::new(entra::token_url(attempt), form, redactor);
+    authenticate(attempt, &mut request).await?;
     Ok(request)
 }
 
@@ -400,12 +354,8 @@ pub(crate) fn in_use(material: &Material<'_>) -> (String, Secret) {
 }
 
 /// Adds the client's id and authentication to the request.
-async fn authenticate(
-    setup: &Setup<'_>,
-    deadline: &Arc<dyn MintDeadline>,
-    request: &mut ExchangeRequest,
-) -> Result<(), Failure> {
-    let material = &setup.material;
+async fn authenticate(attempt: &Attempt<'_>, request: &mut ExchangeRequest) -> Result<(), Failure> {
+    let material = &attempt.material;
     let Some(id) = material.get(ID) else {
         return Ok(());
     };
@@ -427,34 +377,28 @@ async fn authenticate(
         return Ok(());
     }
     request.client.form.add(ID, id);
-    if material.has(KEY) {
-        let signer = signer(material).map_err(|(field, p)| bad_material(field, &p))?;
-        let now = setup.context.skews.now(&request.url);
+    let assertion = if material.has(KEY) {
+        let signer = signer(material).map_err(|e| bad_material(&e.field, &e.problem))?;
+        let now = attempt.context.skews.now(&request.url);
         let claims = AssertionClaims {
             iss: id,
             sub: Some(id),
             aud: material.get(ASSERTION_AUDIENCE).unwrap_or(&request.url),
             ..AssertionClaims::dated(now, ASSERTION_LIFETIME)
         };
-        let assertion = signer.sign(&claims, KEY)?;
-        request.add_assertion(assertion.as_bytes());
         request.proof = Proof::Timestamped;
+        Secret::new(signer.sign(&claims, KEY)?.as_bytes())
     } else if let Some(path) = material.get(FILE) {
-        let files = &setup.context.token_files;
-        let assertion = files.read(&**deadline, FILE, path).await?;
-        request.add_assertion(assertion.expose());
         request.proof = Proof::FromFile;
-    }
+        attempt.read_token_file(FILE, path).await?
+    } else {
+        return Ok(());
+    };
+    request.redactor.add(assertion.expose());
+    let form = &mut request.client.form;
+    form.add("client_assertion_type", ASSERTION_TYPE);
+    form.add("client_assertion", assertion.expose());
     Ok(())
-}
-
-impl ExchangeRequest {
-    fn add_assertion(&mut self, assertion: &[u8]) {
-        self.redactor.add(assertion);
-        let form = &mut self.client.form;
-        form.add("client_assertion_type", ASSERTION_TYPE);
-        form.add("client_assertion", assertion);
-    }
 }
 
 /// The `Authorization` header of `client_secret_basic`.
@@ -467,18 +411,12 @@ fn header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
 }
 
 /// The signer of client assertions. The error names the wrong field.
-fn signer(material: &Material<'_>) -> Result<AssertionSigner, (&'static str, String)> {
-    let pem = material.get(KEY).ok_or((KEY, "is missing".to_owned()))?;
-    let mut signer = AssertionSigner::new(pem)
-        .map_err(|problem| (KEY, problem))?
-        .key_id(material.get(KEY_ID));
-    if let Some(name) = material.get(ALGORITHM) {
-        signer = signer.algorithm(name).map_err(|p| (ALGORITHM, p))?;
-    }
-    match material.get(CERTIFICATE) {
-        Some(certificate) => signer
+fn signer(material: &Material<'_>) -> Result<AssertionSigner, FieldError> {
+    let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM])?;
+    match material.get(CERTIFICATE).zip(material.get(KEY)) {
+        Some((certificate, pem)) => signer
             .certificate(certificate, pem)
-            .map_err(|problem| (CERTIFICATE, problem)),
+            .map_err(|problem| FieldError::new(CERTIFICATE, problem)),
         None => Ok(signer),
     }
 }

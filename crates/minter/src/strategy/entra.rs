@@ -2,7 +2,7 @@
 //! [Microsoft's table of clouds](https://learn.microsoft.com/entra/identity-platform/authentication-national-cloud).
 
 use crate::context::Setup;
-use crate::material::{FieldError, MaterialField, MaterialFormat};
+use crate::material::{FieldError, MaterialField, MaterialFormat, ensure};
 
 const TENANT: &str = "tenant_id";
 const AUTHORITY: &str = "authority_host";
@@ -13,27 +13,23 @@ const PUBLIC: &str = "login.microsoftonline.com";
 pub(crate) const FIELDS: &[MaterialField] = &[
     MaterialField::public(
         TENANT,
-        MaterialFormat::Line,
         "the Microsoft Entra tenant, instead of a token endpoint",
     )
     .checked(|tenant| {
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-');
         let problem = "is not a tenant: use its UUID or domain name";
-        match tenant.chars().all(is_plain) {
-            true => Ok(()),
-            false => Err(problem.to_owned()),
-        }
+        ensure(tenant.chars().all(is_plain), problem)
     }),
     MaterialField::public(
         AUTHORITY,
-        MaterialFormat::OneOf(&[
-            PUBLIC,
-            "login.microsoftonline.us",
-            "login.partner.microsoftonline.cn",
-            "login.chinacloudapi.cn",
-        ]),
         "the Microsoft cloud of the tenant; default: the public one",
-    ),
+    )
+    .format(MaterialFormat::OneOf(&[
+        PUBLIC,
+        "login.microsoftonline.us",
+        "login.partner.microsoftonline.cn",
+        "login.chinacloudapi.cn",
+    ])),
 ];
 
 /// The token endpoint: the configured one, or that of the tenant.
@@ -57,9 +53,7 @@ pub(crate) fn endpoints(setup: &Setup<'_>) -> Vec<(&'static str, String)> {
 }
 
 /// Checks that an authority has a tenant.
-pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
+pub(crate) fn check(setup: &Setup<'_>) -> Option<FieldError> {
     let is_idle = setup.material.has(AUTHORITY) && !setup.material.has(TENANT);
-    let problem = "needs a tenant_id";
-    let error = is_idle.then(|| FieldError::new(AUTHORITY, problem));
-    error.into_iter().collect()
+    is_idle.then(|| FieldError::new(AUTHORITY, "needs a tenant_id"))
 }

@@ -5,21 +5,20 @@
 //! grant, 78 a wrong configuration.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{CredentialRefresher, Grant, Outputs};
+use super::{CredentialRefresher, Outputs};
 use crate::command::{CommandLine, CommandOutput, NotRun, run};
-use crate::context::Setup;
+use crate::context::{Attempt, Setup};
 use crate::lifetime;
-use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
+use crate::material::{FieldError, MaterialField, StrategySchema, bad_material};
 use crate::redact::Redactor;
 
 /// Mints by running a command on the replica.
@@ -35,11 +34,13 @@ const CONFIG: i32 = 78;
 
 const REMEDY: &str = "run the command manually on a replica and correct the error";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::Exec,
+    refused: FailureClass::GrantRefused,
+    remedy: REMEDY,
+    is_revocable: false,
     parts: &[&[MaterialField::public(
         COMMAND,
-        MaterialFormat::Line,
         "the name of a command in the replicas' configuration: a name in exec.commands",
     )
     .required()]],
@@ -60,15 +61,8 @@ struct ExecOutput {
 
 #[async_trait]
 impl CredentialRefresher for Exec {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: REMEDY,
-        }
     }
 
     fn outputs(&self) -> Outputs {
@@ -106,20 +100,12 @@ impl CredentialRefresher for Exec {
         error.into_iter().collect()
     }
 
-    fn is_revocable(&self) -> bool {
-        false
-    }
-
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let name = setup.material.require(COMMAND)?;
-        let line = setup.context.commands.get(name).ok_or_else(|| {
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let name = attempt.material.require(COMMAND)?;
+        let line = attempt.context.commands.get(name).ok_or_else(|| {
             bad_material(COMMAND, "does not exist in this replica's configuration")
         })?;
-        let printed = run(line, &**deadline)
+        let printed = run(line, &*attempt.deadline)
             .await
             .map_err(|why| not_run(name, why))?;
         read(name, line, &printed)
@@ -127,20 +113,16 @@ impl CredentialRefresher for Exec {
 }
 
 fn not_run(name: &str, why: NotRun) -> Failure {
-    match why {
-        NotRun::Unstarted(error) => failed(
-            FailureClass::Unsent,
-            format!("command {name} cannot be started: {error}"),
-        ),
-        NotRun::TooLate => failed(
-            FailureClass::Transient,
-            format!("command {name} did not end before the deadline and was killed"),
-        ),
-        NotRun::Broken(error) => failed(
-            FailureClass::Transient,
-            format!("cannot read the output of command {name}: {error}"),
-        ),
-    }
+    let class = match why {
+        NotRun::Unstarted(_) => FailureClass::Unsent,
+        NotRun::TooLate | NotRun::Broken(_) => FailureClass::Transient,
+    };
+    let cause = match why {
+        NotRun::Unstarted(error) => format!("command {name} cannot be started: {error}"),
+        NotRun::TooLate => format!("command {name} did not end before the deadline and was killed"),
+        NotRun::Broken(error) => format!("cannot read the output of command {name}: {error}"),
+    };
+    failed(class, cause)
 }
 
 fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minted, Failure> {
@@ -152,17 +134,16 @@ fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minte
             Some(_) => FailureClass::UnknownRefusal,
         };
         // The environment may contain the command's secrets.
-        let secrets: Vec<Secret> = line
-            .env
-            .values()
-            .map(|v| Secret::from(v.as_str()))
-            .collect();
+        let mut redactor = Redactor::default();
+        for value in line.env.values() {
+            redactor.add(value.as_bytes());
+        }
         let complaint = match printed.complaint.as_str() {
             "" => "it printed no error",
             words => words,
         };
         let cause = format!("command {name} failed ({}): {complaint}", printed.status);
-        return Err(failed(class, Redactor::new(&secrets).clean(&cause)));
+        return Err(failed(class, redactor.clean(&cause)));
     }
     let refused = |problem: &str| {
         let cause = format!("command {name} printed {problem}");

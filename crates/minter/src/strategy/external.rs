@@ -1,22 +1,23 @@
 //! `external`: another system mints the values and pushes them, each with its expiry. The status shows when
 //! the next value is overdue.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
 
-use super::{CredentialRefresher, Grant};
-use crate::context::Setup;
-use crate::material::{FieldError, MaterialSchema};
+use super::CredentialRefresher;
+use crate::context::{Attempt, Setup};
+use crate::material::{FieldError, StrategySchema};
 
 /// Values that another system pushes.
 #[derive(Clone, Copy, Debug)]
 pub struct External;
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::External,
+    refused: FailureClass::ConfigRefused,
+    remedy: REMEDY,
+    is_revocable: false,
     parts: &[],
 };
 
@@ -25,15 +26,8 @@ const REMEDY: &str =
 
 #[async_trait]
 impl CredentialRefresher for External {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::ConfigRefused,
-            remedy: REMEDY,
-        }
     }
 
     fn endpoints(&self, _: &Setup<'_>) -> Vec<(&'static str, String)> {
@@ -53,11 +47,7 @@ impl CredentialRefresher for External {
     }
 
     /// The state machine grants no tickets for this strategy, but a dry run calls it.
-    fn is_revocable(&self) -> bool {
-        false
-    }
-
-    async fn refresh(&self, _: &Setup<'_>, _: &Arc<dyn MintDeadline>) -> Result<Minted, Failure> {
+    async fn refresh(&self, _: &Attempt<'_>) -> Result<Minted, Failure> {
         Err(Failure {
             class: FailureClass::ConfigRefused,
             cause: "values of this strategy are pushed, not minted".to_owned(),

@@ -2,27 +2,25 @@
 //! ([documentation](https://docs.github.com/apps/creating-github-apps/authenticating-with-a-github-app/generating-an-installation-access-token-for-a-github-app)).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use http::header::{ACCEPT, AUTHORIZATION};
+use http::header::ACCEPT;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
 
-use super::{CredentialRefresher, Grant};
+use super::CredentialRefresher;
 use crate::assertion::{AssertionClaims, AssertionSigner};
-use crate::classify::ErrorClassifier;
-use crate::context::Setup;
-use crate::exchange::{Proof, send};
+use crate::context::{Attempt, Setup};
+use crate::exchange::Proof;
 use crate::lifetime;
 use crate::material::{
-    FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material, list, object,
+    FieldError, MaterialField, MaterialFormat, StrategySchema, bad_material, ensure, list, object,
 };
 use crate::redact::Redactor;
 use crate::response::{self, UnusableResponse};
@@ -49,40 +47,31 @@ const REPOSITORIES: &str = "repositories";
 const REPOSITORY_IDS: &str = "repository_ids";
 const PERMISSIONS: &str = "permissions";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::GitHubAppInstallation,
+    refused: FailureClass::GrantRefused,
+    remedy: "install the app and configure the refresh with the id of the installation",
+    is_revocable: true,
     parts: &[&[
-        MaterialField::public(
-            APP_ID,
-            MaterialFormat::Line,
-            "the app's client id (preferred) or app id",
-        )
-        .required()
-        .checked(|id| {
-            // A template engine writes the number 4475970 as 4.47597e+06.
-            let is_id =
-                id.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') && !is_decimal(id);
-            let problem =
-                "is not an app id (digits) or client id (Iv…); quote numbers in templates";
-            is_id.then_some(()).ok_or_else(|| problem.to_owned())
-        }),
-        MaterialField::secret(
-            PRIVATE_KEY,
-            MaterialFormat::Pem,
-            "the app's private key: RSA, in PEM",
-        )
-        .required()
-        .checked(|pem| AssertionSigner::rsa(pem).map(drop)),
-        MaterialField::public(
-            INSTALLATION,
-            MaterialFormat::Line,
-            "the id of the installation",
-        )
-        .required()
-        .checked(|id| number(id).map(drop)),
+        MaterialField::public(APP_ID, "the app's client id (preferred) or app id")
+            .required()
+            .checked(|id| {
+                // A template engine writes the number 4475970 as 4.47597e+06.
+                let is_id =
+                    id.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') && !is_decimal(id);
+                let problem =
+                    "is not an app id (digits) or client id (Iv…); quote numbers in templates";
+                ensure(is_id, problem)
+            }),
+        MaterialField::secret(PRIVATE_KEY, "the app's private key: RSA, in PEM")
+            .format(MaterialFormat::Pem)
+            .required()
+            .checked(|pem| AssertionSigner::rsa(pem).map(drop)),
+        MaterialField::public(INSTALLATION, "the id of the installation")
+            .required()
+            .checked(|id| number(id).map(drop)),
         MaterialField::public(
             REPOSITORIES,
-            MaterialFormat::Line,
             "restricts the token to these repositories: names without owner, separated by commas",
         )
         .checked(|names| {
@@ -96,15 +85,14 @@ const SCHEMA: MaterialSchema = MaterialSchema {
         }),
         MaterialField::public(
             REPOSITORY_IDS,
-            MaterialFormat::Line,
             "restricts the token to these repositories: ids, separated by commas",
         )
         .checked(|ids| at_most(repository_ids(ids)?.len())),
         MaterialField::public(
             PERMISSIONS,
-            MaterialFormat::Json,
             r#"restricts the token to these permissions: {"contents":"read"}"#,
         )
+        .format(MaterialFormat::Json)
         .checked(|text| permissions(text).map(drop)),
     ]],
 };
@@ -201,17 +189,23 @@ fn jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     signer.sign(&claims, PRIVATE_KEY)
 }
 
-/// The `Authorization` header for a token. `material` is its name, for the error.
-fn bearer(token: &[u8], material: &str) -> Result<HeaderValue, Failure> {
-    let bearer = Zeroizing::new([b"Bearer ", token].concat());
-    let mut bearer = HeaderValue::from_bytes(&bearer).map_err(|_| {
-        bad_material(
-            material,
-            "contains characters that are not allowed in a header",
-        )
-    })?;
-    bearer.set_sensitive(true);
-    Ok(bearer)
+/// Adds GitHub's headers and a bearer token to a request, and returns the redactor for its errors. `material` is the
+/// name of the token, for the error.
+fn authorized(
+    setup: &Setup<'_>,
+    request: IssuerRequest,
+    token: &[u8],
+    material: &str,
+) -> Result<(IssuerRequest, Redactor), Failure> {
+    let problem = "contains characters that are not allowed in a header";
+    let request = request
+        .header(ACCEPT, JSON)
+        .header(API_VERSION.0, API_VERSION.1)
+        .bearer(token)
+        .map_err(|_| bad_material(material, problem))?;
+    let mut redactor = Redactor::new(setup.material.secrets());
+    redactor.add(token);
+    Ok((request, redactor))
 }
 
 #[derive(Deserialize)]
@@ -230,26 +224,17 @@ fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     let granted = wire.permissions.iter();
     let granted = granted.filter_map(|(name, level)| Some(format!("{name}:{}", level.as_str()?)));
     let scopes: Vec<String> = granted.collect();
+    let end = wire.expires_at.as_str().unwrap_or("");
     Ok(Minted {
         scopes: (!scopes.is_empty()).then_some(scopes),
-        ..Minted::new(
-            token,
-            lifetime::until_timestamp(wire.expires_at.as_str().unwrap_or(""), answer),
-        )
+        ..Minted::new(token, lifetime::until_rfc3339(end, answer.now()))
     })
 }
 
 #[async_trait]
 impl CredentialRefresher for GitHubAppInstallation {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "install the app and configure the refresh with the id of the installation",
-        }
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
@@ -265,57 +250,34 @@ impl CredentialRefresher for GitHubAppInstallation {
     /// GitHub revokes the token that authenticates the request.
     async fn revoke(
         &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
+        attempt: &Attempt<'_>,
         token: &Secret,
         _hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
         // The profile's revocation endpoint is that of github.com.
-        let own = format!("{}/installation/token", api(setup));
-        let url = match setup.config.token_url.is_empty() {
-            true => setup.config.revoke_url.as_str(),
+        let own = format!("{}/installation/token", api(attempt));
+        let url = match attempt.config.token_url.is_empty() {
+            true => attempt.config.revoke_url.as_str(),
             false => own.as_str(),
         };
-        let mut redactor = Redactor::new(setup.material.secrets());
-        redactor.add(token.expose());
-        let outgoing = IssuerRequest::bare(Method::DELETE, url)
-            .header(ACCEPT, JSON)
-            .header(API_VERSION.0, API_VERSION.1)
-            .header(AUTHORIZATION, bearer(token.expose(), "token")?);
-        let classifier = ErrorClassifier {
-            strategy: Strategy::GitHubAppInstallation,
-            redactor: &redactor,
-            proof: Proof::Static,
-        };
-        let answer = send(setup, deadline, &classifier, url, outgoing).await?;
-        match answer.status {
+        let request = IssuerRequest::bare(Method::DELETE, url);
+        let (request, redactor) = authorized(attempt, request, token.expose(), "token")?;
+        let read = |answer: &IssuerResponse| match answer.status {
             // An invalid token is already revoked.
-            status if status.is_success() || status == StatusCode::UNAUTHORIZED => {
-                Ok(RevocationOutcome::Revoked)
-            }
-            _ => Err(classifier.answer(&answer, UnusableResponse::Refusal)),
-        }
+            StatusCode::UNAUTHORIZED => Ok(RevocationOutcome::Revoked),
+            status if status.is_success() => Ok(RevocationOutcome::Revoked),
+            _ => Err(UnusableResponse::Refusal),
+        };
+        attempt.call(request, &redactor, Proof::Static, read).await
     }
 
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let url = url(setup);
-        let jwt = jwt(setup, &url)?;
-        let mut redactor = Redactor::new(setup.material.secrets());
-        redactor.add(jwt.as_bytes());
-        let outgoing = IssuerRequest::json(url.as_str(), &body(setup)?)
-            .header(ACCEPT, JSON)
-            .header(API_VERSION.0, API_VERSION.1)
-            .header(AUTHORIZATION, bearer(jwt.as_bytes(), APP_ID)?);
-        let classifier = ErrorClassifier {
-            strategy: Strategy::GitHubAppInstallation,
-            redactor: &redactor,
-            proof: Proof::Timestamped,
-        };
-        let answer = send(setup, deadline, &classifier, &url, outgoing).await?;
-        read(&answer).map_err(|why| classifier.answer(&answer, why))
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let url = url(attempt);
+        let jwt = jwt(attempt, &url)?;
+        let request = IssuerRequest::json(url, &body(attempt)?);
+        let (request, redactor) = authorized(attempt, request, jwt.as_bytes(), APP_ID)?;
+        attempt
+            .call(request, &redactor, Proof::Timestamped, read)
+            .await
     }
 }

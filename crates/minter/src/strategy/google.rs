@@ -1,26 +1,22 @@
 //! Common parts of Google's credential files.
 
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use evermint_core::mint::{Failure, MintDeadline, Minted};
+use evermint_core::mint::{Failure, Minted};
 use evermint_core::secret::Secret;
-use http::HeaderValue;
-use http::header::AUTHORIZATION;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
 
-use crate::classify::ErrorClassifier;
-use crate::context::Setup;
-use crate::exchange::{Proof, send};
+use crate::context::{Attempt, Setup};
+use crate::exchange::Proof;
 use crate::material::{FieldError, bad_material};
 use crate::redact::Redactor;
 use crate::response::UnusableResponse;
 use crate::transport::{IssuerRequest, IssuerResponse};
-use crate::{lifetime, response};
+use crate::{lifetime, material, response};
 
 /// Google's token endpoint, and its other names in credential files.
 pub(crate) const TOKEN_URLS: &[&str] = &[
@@ -42,18 +38,9 @@ pub(crate) fn wiped<'de, D: Deserializer<'de>>(
     String::deserialize(deserializer).map(Zeroizing::new)
 }
 
-/// Parses a credential file. The parser's own error text could contain its content.
-///
-/// # Errors
-/// The problem, as the end of a sentence that begins with the name of the material.
+/// Parses a credential file.
 pub(crate) fn file<T: DeserializeOwned>(text: &str) -> Result<T, String> {
-    serde_json::from_str(text).map_err(|error| {
-        format!(
-            "is not a credential file of Google (line {}, column {})",
-            error.line(),
-            error.column()
-        )
-    })
+    material::json(text, "a credential file of Google")
 }
 
 /// Rejects a file of another type, and names the strategy for it.
@@ -95,7 +82,7 @@ pub(crate) fn check_endpoint(
     setup: &Setup<'_>,
     (field, url): &(&'static str, String),
 ) -> Option<FieldError> {
-    let is_uploaded = *field != "token_url" && !setup.context.transport.is_listed(url);
+    let is_uploaded = *field != "token_url" && !setup.context.transport.rules.is_listed(url);
     let problem = "contains a token endpoint that does not belong to Google; set token_url, or add it to issuers.allow_endpoints";
     is_uploaded.then(|| FieldError::new(*field, problem))
 }
@@ -135,21 +122,18 @@ impl Impersonation {
             .strip_prefix("https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/")
             .and_then(|rest| rest.strip_suffix(":generateAccessToken"))
             .is_some_and(|email| !email.contains('/'));
-        (
-            if is_googles { "token_url" } else { file },
-            self.url.clone(),
-        )
+        let field = if is_googles { "token_url" } else { file };
+        (field, self.url.clone())
     }
 
-    /// Exchanges a token with the scope [`CLOUD_PLATFORM`] for one of the service account. `url` is the checked endpoint.
+    /// Exchanges a token with the scope [`CLOUD_PLATFORM`] for one of the service account. The caller checks the
+    /// endpoint with [`checked_impersonation`].
     pub(crate) async fn exchange(
         &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
+        attempt: &Attempt<'_>,
         token: &Secret,
-        url: String,
     ) -> Result<Minted, Failure> {
-        let mut scopes = setup.config.scopes.clone();
+        let mut scopes = attempt.config.scopes.clone();
         if scopes.is_empty() {
             scopes.push(CLOUD_PLATFORM.to_owned());
         }
@@ -157,19 +141,28 @@ impl Impersonation {
         if !self.delegates.is_empty() {
             body["delegates"] = json!(self.delegates);
         }
-        let bearer = Zeroizing::new(format!("Bearer {}", token.expose_str().unwrap_or_default()));
-        let mut bearer = HeaderValue::from_str(&bearer)
-            .expect("a token is plain ASCII, or it would not have been read");
-        bearer.set_sensitive(true);
-        let classifier = ErrorClassifier {
-            strategy: setup.config.strategy,
-            redactor: &Redactor::new([token]),
-            proof: Proof::Static,
-        };
-        let outgoing = IssuerRequest::json(url.as_str(), &body).header(AUTHORIZATION, bearer);
-        let answer = send(setup, deadline, &classifier, &url, outgoing).await?;
-        impersonated(&answer).map_err(|why| classifier.answer(&answer, why))
+        let request = IssuerRequest::json(&self.url, &body).bearer(token.expose());
+        let request = request.expect("a token is plain ASCII, or it would not have been read");
+        let redactor = Redactor::new([token]);
+        attempt
+            .call(request, &redactor, Proof::Static, impersonated)
+            .await
     }
+}
+
+/// The service account that the material `file` impersonates.
+pub(crate) fn impersonation(setup: &Setup<'_>, file: &str) -> Option<Impersonation> {
+    source(setup.material.get(file)?).1
+}
+
+/// Checks the endpoint of a service account again before a mint uses it.
+pub(crate) fn checked_impersonation(
+    setup: &Setup<'_>,
+    file: &'static str,
+    account: Option<Impersonation>,
+) -> Result<Option<Impersonation>, Failure> {
+    let check = |account: Impersonation| checked(setup, account.endpoint(file)).map(|_| account);
+    account.map(check).transpose()
 }
 
 /// A file of the type `impersonated_service_account`, as `gcloud auth application-default login
@@ -224,17 +217,10 @@ fn impersonated(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
         expire_time: Value,
     }
     let wire: Wire = response::json(answer)?;
-    let token = response::token(
-        Some(Secret::new(wire.access_token.as_bytes())),
-        "no accessToken",
-    )?;
-    Ok(Minted::new(
-        token,
-        lifetime_of(
-            &wire.expire_time,
-            answer.date().unwrap_or(answer.received_at),
-        ),
-    ))
+    let token = Secret::new(wire.access_token.as_bytes());
+    let token = response::token(Some(token), "no accessToken")?;
+    let lifetime = lifetime_of(&wire.expire_time, answer.now());
+    Ok(Minted::new(token, lifetime))
 }
 
 /// The time from `now` until `end` in RFC 3339 format.

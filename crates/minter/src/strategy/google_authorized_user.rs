@@ -3,21 +3,20 @@
 //! anyway, that one is stored.
 
 use std::borrow::Cow;
-use std::sync::Arc;
 
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
-use super::{CredentialRefresher, Grant, google};
-use crate::context::Setup;
+use super::{CredentialRefresher, google};
+use crate::context::{Attempt, Setup};
 use crate::exchange::{ExchangeRequest, exchange};
 use crate::form::EncodedForm;
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, line,
+    FieldError, Material, MaterialField, MaterialFormat, StrategySchema, bad_material, line,
 };
 use crate::redact::Redactor;
 use crate::revocation::{self, RevocationOutcome};
@@ -31,19 +30,22 @@ const ID: &str = "client_id";
 const SECRET: &str = "client_secret";
 const REFRESH_TOKEN: &str = "refresh_token";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::GoogleAuthorizedUser,
+    refused: FailureClass::GrantRefused,
+    remedy: "log in again (gcloud auth application-default login) and configure the refresh with the new file; grants of apps in testing end after 7 days, others after 6 idle months, a password change, or beyond 100 per account",
+    is_revocable: true,
     parts: &[&[
         MaterialField::secret(
             FILE,
-            MaterialFormat::Json,
             "the content of the file application_default_credentials.json",
         )
+        .format(MaterialFormat::Json)
         .or("client_id, client_secret and refresh_token")
         .checked(|text| UserFile::parse(text).map(drop)),
-        MaterialField::public(ID, MaterialFormat::Line, "the client's id").or(FILE),
-        MaterialField::secret(SECRET, MaterialFormat::Line, "the client's secret").or(FILE),
-        MaterialField::secret(REFRESH_TOKEN, MaterialFormat::Line, "the refresh token").or(FILE),
+        MaterialField::public(ID, "the client's id").or(FILE),
+        MaterialField::secret(SECRET, "the client's secret").or(FILE),
+        MaterialField::secret(REFRESH_TOKEN, "the refresh token").or(FILE),
     ]],
 };
 
@@ -97,14 +99,10 @@ impl<'a> User<'a> {
                 },
             });
         }
-        let secret = |name| {
-            let secret = material.secret(name).cloned();
-            secret.ok_or_else(|| bad_material(name, "is missing"))
-        };
         Ok(Self {
             client_id: material.require(ID)?.into(),
-            client_secret: secret(SECRET)?,
-            refresh_token: secret(REFRESH_TOKEN)?,
+            client_secret: material.require_secret(SECRET)?.clone(),
+            refresh_token: material.require_secret(REFRESH_TOKEN)?.clone(),
         })
     }
 }
@@ -114,40 +112,23 @@ fn endpoint(setup: &Setup<'_>) -> (&'static str, String) {
     google::endpoint(setup, FILE, file(), google::TOKEN_URLS)
 }
 
-/// The service account that the file impersonates.
-fn impersonation(setup: &Setup<'_>) -> Option<google::Impersonation> {
-    google::source(setup.material.get(FILE)?).1
-}
-
 #[async_trait]
 impl CredentialRefresher for GoogleAuthorizedUser {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
     }
 
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "log in again (gcloud auth application-default login) and configure the refresh with the new file; grants of apps in testing end after 7 days, others after 6 idle months, a password change, or beyond 100 per account",
-        }
-    }
-
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        let impersonation = impersonation(setup).map(|account| account.endpoint(FILE));
-        std::iter::once(endpoint(setup))
-            .chain(impersonation)
-            .collect()
+        let mut endpoints = vec![endpoint(setup)];
+        endpoints.extend(google::impersonation(setup, FILE).map(|i| i.endpoint(FILE)));
+        endpoints
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let fields = [ID, SECRET, REFRESH_TOKEN];
         let mut errors = setup.material.check_either(FILE, &fields, &fields);
-        let endpoints = self.endpoints(setup);
-        errors.extend(
-            endpoints
-                .iter()
-                .find_map(|e| google::check_endpoint(setup, e)),
-        );
+        let mut endpoints = self.endpoints(setup).into_iter();
+        errors.extend(endpoints.find_map(|e| google::check_endpoint(setup, &e)));
         errors
     }
 
@@ -158,50 +139,35 @@ impl CredentialRefresher for GoogleAuthorizedUser {
     /// Google requires no client authentication for revocations.
     async fn revoke(
         &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
+        attempt: &Attempt<'_>,
         token: &Secret,
         hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        let request = ExchangeRequest {
-            url: String::new(),
-            form: EncodedForm::default(),
-            redactor: Redactor::new(setup.material.secrets()),
-            ..ExchangeRequest::default()
-        };
-        revocation::request(setup, deadline, request, token, hint).await
+        let redactor = Redactor::new(attempt.material.secrets());
+        let request = ExchangeRequest::new(String::new(), EncodedForm::default(), redactor);
+        revocation::request(attempt, request, token, hint).await
     }
 
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let user = User::of(&setup.material)?;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let user = User::of(&attempt.material)?;
         let mut form = EncodedForm::new("refresh_token");
         form.add(ID, user.client_id.as_bytes());
         form.add(SECRET, user.client_secret.expose());
         form.add(REFRESH_TOKEN, user.refresh_token.expose());
-        let impersonation = impersonation(setup);
-        if !setup.config.scopes.is_empty() && impersonation.is_none() {
-            form.add("scope", setup.config.scopes.join(" "));
+        let impersonation = google::impersonation(attempt, FILE);
+        if !attempt.config.scopes.is_empty() && impersonation.is_none() {
+            form.add("scope", attempt.config.scopes.join(" "));
         }
-        let request = ExchangeRequest {
-            url: google::checked(setup, endpoint(setup))?,
-            form,
-            redactor: Redactor::new([&user.client_secret, &user.refresh_token]),
-            ..ExchangeRequest::default()
-        };
-        let account = match impersonation {
-            Some(account) => Some((google::checked(setup, account.endpoint(FILE))?, account)),
-            None => None,
-        };
-        let tokens = exchange(setup, deadline, request).await?;
+        let url = google::checked(attempt, endpoint(attempt))?;
+        let redactor = Redactor::new([&user.client_secret, &user.refresh_token]);
+        let request = ExchangeRequest::new(url, form, redactor);
+        let account = google::checked_impersonation(attempt, FILE, impersonation)?;
+        let tokens = exchange(attempt, request).await?;
         let minted = tokens.renewing(REFRESH_TOKEN, &user.refresh_token);
-        let Some((url, account)) = account else {
+        let Some(account) = account else {
             return Ok(minted);
         };
-        let token = account.exchange(setup, deadline, &minted.token, url);
+        let token = account.exchange(attempt, &minted.token);
         Ok(Minted {
             new_material: minted.new_material,
             material_lifetimes: minted.material_lifetimes,

@@ -7,13 +7,12 @@
 //! `issuers.allow_endpoints` lists: an uploaded file must not decide what a replica calls or runs.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
-use http::{HeaderName, HeaderValue, Method};
+use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use url::form_urlencoded::byte_serialize;
@@ -21,17 +20,16 @@ use zeroize::Zeroizing;
 
 use super::aws_sts_assume_role::{self, KEY_ID, SECRET_KEY, SESSION_TOKEN};
 use super::google::Impersonation;
-use super::{CredentialRefresher, Grant, aws, google, oauth2_token_exchange};
-use crate::classify::ErrorClassifier;
-use crate::context::Setup;
-use crate::exchange::{ExchangeRequest, Proof, RequestAuth, TOKEN_EXCHANGE, exchange, send};
+use super::{CredentialRefresher, aws, client, google, oauth2_token_exchange};
+use crate::context::{Attempt, Setup};
+use crate::exchange::{ExchangeRequest, Proof, TOKEN_EXCHANGE, exchange};
 use crate::form::{EncodedForm, basic};
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, line,
+    FieldError, Material, MaterialField, MaterialFormat, StrategySchema, bad_material, ensure, line,
 };
 use crate::redact::Redactor;
 use crate::response::{self, UnusableResponse};
-use crate::transport::IssuerRequest;
+use crate::transport::{IssuerRequest, IssuerResponse};
 
 /// Mints Google tokens with workload identity federation.
 #[derive(Clone, Copy, Debug)]
@@ -55,72 +53,52 @@ const UNLISTED_URL: &str = "takes its token from a URL (credential_source.url), 
 /// The access key for files whose source is AWS. Google's libraries would ask the metadata service of the host, but a
 /// replica does not use the identity of its host.
 const AWS: &[MaterialField] = &[
-    MaterialField::public(
-        KEY_ID,
-        MaterialFormat::Line,
-        "the id of the access key, if the source is AWS",
-    ),
-    MaterialField::secret(
-        SECRET_KEY,
-        MaterialFormat::Line,
-        "the secret of the access key",
-    ),
-    MaterialField::secret(
-        SESSION_TOKEN,
-        MaterialFormat::Line,
-        "the session token of the access key",
-    ),
-    MaterialField::public(
-        aws::REGION,
-        MaterialFormat::Line,
-        "the region of AWS, such as eu-central-1",
-    )
-    .checked(aws::check_region),
+    MaterialField::public(KEY_ID, "the id of the access key, if the source is AWS"),
+    MaterialField::secret(SECRET_KEY, "the secret of the access key"),
+    MaterialField::secret(SESSION_TOKEN, "the session token of the access key"),
+    MaterialField::public(aws::REGION, "the region of AWS, such as eu-central-1")
+        .checked(aws::check_region),
 ];
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::GoogleExternalAccount,
+    refused: FailureClass::GrantRefused,
+    remedy: "check the workload identity pool: its provider must accept tokens with this issuer and audience, and its attribute condition must accept this subject",
+    is_revocable: false,
     parts: &[
         AWS,
         &[
-            MaterialField::secret(
-                FILE,
-                MaterialFormat::Json,
-                "the configuration file of the external account",
-            )
-            .or("audience")
-            .checked(|text| ExternalAccount::parse(text).map(drop)),
+            MaterialField::secret(FILE, "the configuration file of the external account")
+                .format(MaterialFormat::Json)
+                .or("audience")
+                .checked(|text| ExternalAccount::parse(text).map(drop)),
             MaterialField::public(
                 AUDIENCE,
-                MaterialFormat::Line,
                 "the workload identity provider: //iam.googleapis.com/projects/…/providers/…",
             )
             .or(FILE),
             MaterialField::public(
                 TOKEN_FILE,
-                MaterialFormat::Path,
                 "a file on the replicas with the token to exchange",
             )
+            .format(MaterialFormat::Path)
             .or(TOKEN),
-            MaterialField::secret(TOKEN, MaterialFormat::Line, "the token to exchange")
-                .or(TOKEN_FILE),
+            MaterialField::secret(TOKEN, "the token to exchange").or(TOKEN_FILE),
             MaterialField::public(
                 TOKEN_TYPE,
-                MaterialFormat::Line,
                 "the URI of its type; default: urn:ietf:params:oauth:token-type:jwt",
             )
             .checked(oauth2_token_exchange::uri),
             MaterialField::public(
                 EMAIL,
-                MaterialFormat::Line,
                 "the email address of the service account to impersonate",
             )
             .checked(email),
             MaterialField::public(
                 LIFETIME,
-                MaterialFormat::Number,
                 "validity of the service account's token in seconds, 600 to 43200; default: 3600",
             )
+            .format(MaterialFormat::Number)
             .checked(|text| lifetime(text).map(drop)),
         ],
     ],
@@ -129,10 +107,7 @@ const SCHEMA: MaterialSchema = MaterialSchema {
 fn email(text: &str) -> Result<(), String> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '@' | '.' | '-' | '_' | ':');
     let problem = "is not the email address of a service account";
-    match text.contains('@') && text.chars().all(is_plain) {
-        true => Ok(()),
-        false => Err(problem.to_owned()),
-    }
+    ensure(text.contains('@') && text.chars().all(is_plain), problem)
 }
 
 fn lifetime(text: &str) -> Result<u32, String> {
@@ -215,9 +190,9 @@ impl ExternalAccount {
         }
     }
 
-    fn of(material: &Material<'_>) -> Result<Self, (&'static str, String)> {
+    fn of(material: &Material<'_>) -> Result<Self, Failure> {
         let mut account = match material.get(FILE) {
-            Some(text) => Self::parse(text).map_err(|problem| (FILE, problem))?,
+            Some(text) => Self::parse(text).map_err(|problem| bad_material(FILE, &problem))?,
             None => Self {
                 audience: material.get(AUDIENCE).unwrap_or("").to_owned(),
                 subject_token_type: material.get(TOKEN_TYPE).unwrap_or(JWT).to_owned(),
@@ -237,7 +212,7 @@ impl ExternalAccount {
             ));
         }
         if let Some(text) = material.get(LIFETIME) {
-            let lifetime = lifetime(text).map_err(|problem| (LIFETIME, problem))?;
+            let lifetime = lifetime(text).map_err(|problem| bad_material(LIFETIME, &problem))?;
             account.service_account_impersonation.token_lifetime_seconds = Some(lifetime);
         }
         Ok(account)
@@ -284,55 +259,34 @@ impl ExternalAccount {
     }
 
     /// Downloads the foreign token from the URL in the file, if the configuration of the replicas allows it.
-    async fn download(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-        url: &str,
-    ) -> Result<Secret, Failure> {
-        if !setup.context.transport.is_listed(url) {
+    async fn download(&self, attempt: &Attempt<'_>, url: &str) -> Result<Secret, Failure> {
+        if !attempt.context.transport.rules.is_listed(url) {
             return Err(bad_material(FILE, UNLISTED_URL));
         }
-        let mut outgoing = IssuerRequest::bare(Method::GET, url);
-        for (name, text) in &self.credential_source.headers {
-            if let (Ok(name), Ok(mut text)) =
-                (name.parse::<HeaderName>(), text.parse::<HeaderValue>())
-            {
-                text.set_sensitive(true);
-                outgoing = outgoing.header(name, text);
-            }
-        }
-        let classifier = ErrorClassifier {
-            strategy: setup.config.strategy,
-            redactor: &Redactor::default(),
-            proof: Proof::FromFile,
+        let headers = self.credential_source.headers.iter();
+        let headers = client::sensitive_headers(headers.map(|(name, text)| (&**name, &**text)));
+        let request = IssuerRequest::bare(Method::GET, url).headers(&headers);
+        let read = |answer: &IssuerResponse| match &answer.body {
+            Some(body) if answer.status.is_success() => Ok(Secret::new(body.trim_ascii())),
+            _ => Err(UnusableResponse::Refusal),
         };
-        let answer = send(setup, deadline, &classifier, url, outgoing).await?;
-        match answer.body.as_ref().filter(|_| answer.status.is_success()) {
-            Some(body) => Ok(Secret::new(body.trim_ascii())),
-            None => Err(classifier.answer(&answer, UnusableResponse::Refusal)),
-        }
+        attempt
+            .call(request, &Redactor::default(), Proof::FromFile, read)
+            .await
     }
 
     /// The foreign token.
-    async fn subject(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<(Secret, Proof), Failure> {
-        if let Some(token) = setup.material.secret(TOKEN) {
+    async fn subject(&self, attempt: &Attempt<'_>) -> Result<(Secret, Proof), Failure> {
+        if let Some(token) = attempt.material.secret(TOKEN) {
             return Ok((token.clone(), Proof::Static));
         }
         let source = &self.credential_source;
         if source.environment_id.is_some() {
-            return Ok((self.aws_identity(setup)?, Proof::Timestamped));
+            return Ok((self.aws_identity(attempt)?, Proof::Timestamped));
         }
         let content = match (&source.file, &source.url) {
-            (Some(path), _) => {
-                let files = &setup.context.token_files;
-                files.read(&**deadline, TOKEN_FILE, path).await?
-            }
-            (None, Some(url)) => self.download(setup, deadline, url).await?,
+            (Some(path), _) => attempt.read_token_file(TOKEN_FILE, path).await?,
+            (None, Some(url)) => self.download(attempt, url).await?,
             (None, None) => return Err(bad_material(TOKEN_FILE, "is missing")),
         };
         let token = match &source.format {
@@ -351,15 +305,11 @@ impl ExternalAccount {
     }
 
     /// Exchanges the foreign token at Google's STS.
-    async fn federate(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<response::Tokens, Failure> {
-        let (subject, proof) = self.subject(setup, deadline).await?;
+    async fn federate(&self, attempt: &Attempt<'_>) -> Result<response::Tokens, Failure> {
+        let (subject, proof) = self.subject(attempt).await?;
         let scope = match self.service_account_impersonation_url {
             Some(_) => google::CLOUD_PLATFORM.to_owned(),
-            None => setup.config.scopes.join(" "),
+            None => attempt.config.scopes.join(" "),
         };
         let mut form = EncodedForm::new(TOKEN_EXCHANGE);
         form.add("audience", &self.audience);
@@ -376,32 +326,18 @@ impl ExternalAccount {
         if let (None, Some(project)) = (&client, &self.workforce_pool_user_project) {
             form.add("options", json!({"userProject": project}).to_string());
         }
-        let request = ExchangeRequest {
-            url: google::checked(setup, self.endpoint(setup))?,
-            form,
-            client: RequestAuth {
-                authorization: client,
-                ..RequestAuth::default()
-            },
-            redactor,
-            proof,
-            ..ExchangeRequest::default()
-        };
-        exchange(setup, deadline, request).await
+        let url = google::checked(attempt, self.endpoint(attempt))?;
+        let mut request = ExchangeRequest::new(url, form, redactor);
+        request.client.authorization = client;
+        request.proof = proof;
+        exchange(attempt, request).await
     }
 }
 
 #[async_trait]
 impl CredentialRefresher for GoogleExternalAccount {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "check the workload identity pool: its provider must accept tokens with this issuer and audience, and its attribute condition must accept this subject",
-        }
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
@@ -417,14 +353,8 @@ impl CredentialRefresher for GoogleExternalAccount {
         let material = &setup.material;
         let mut errors = material.check_either(FILE, &[AUDIENCE], &[AUDIENCE, TOKEN_TYPE]);
         if let Ok(account) = ExternalAccount::of(material) {
-            let impersonation = account.impersonation().map(|i| i.endpoint(FILE));
-            let endpoints = [Some(account.endpoint(setup)), impersonation];
-            errors.extend(
-                endpoints
-                    .iter()
-                    .flatten()
-                    .filter_map(|e| google::check_endpoint(setup, e)),
-            );
+            let endpoints = self.endpoints(setup).into_iter();
+            errors.extend(endpoints.filter_map(|e| google::check_endpoint(setup, &e)));
             let (given, file) = (material.has(TOKEN), &account.credential_source.file);
             match file {
                 Some(_) if given => {
@@ -447,9 +377,8 @@ impl CredentialRefresher for GoogleExternalAccount {
                     let problem = "is missing: the file takes its token from AWS";
                     errors.extend(missing.map(|name| FieldError::new(name, problem)));
                 }
-                None if account.credential_source.url.is_some() => {
-                    let url = account.credential_source.url.as_deref().unwrap_or_default();
-                    let is_allowed = given || setup.context.transport.is_listed(url);
+                None if let Some(url) = &account.credential_source.url => {
+                    let is_allowed = given || setup.context.transport.rules.is_listed(url);
                     let error = (!is_allowed).then(|| FieldError::new(FILE, UNLISTED_URL));
                     errors.extend(error);
                 }
@@ -467,28 +396,13 @@ impl CredentialRefresher for GoogleExternalAccount {
         errors
     }
 
-    fn is_revocable(&self) -> bool {
-        false
-    }
-
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let account = ExternalAccount::of(&setup.material);
-        let account = account.map_err(|(field, problem)| bad_material(field, &problem))?;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let account = ExternalAccount::of(&attempt.material)?;
         // Check both endpoints before anything is sent.
-        let impersonation = match account.impersonation() {
-            Some(one) => Some((google::checked(setup, one.endpoint(FILE))?, one)),
-            None => None,
-        };
-        let federated = account.federate(setup, deadline).await?;
+        let impersonation = google::checked_impersonation(attempt, FILE, account.impersonation())?;
+        let federated = account.federate(attempt).await?;
         match impersonation {
-            Some((url, one)) => {
-                one.exchange(setup, deadline, &federated.minted.token, url)
-                    .await
-            }
+            Some(one) => one.exchange(attempt, &federated.minted.token).await,
             None => Ok(federated.minted),
         }
     }

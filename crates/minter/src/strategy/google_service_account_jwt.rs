@@ -3,27 +3,26 @@
 //! [Google's documentation](https://developers.google.com/identity/protocols/oauth2/service-account)).
 
 use std::borrow::Cow;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use serde::Deserialize;
 use url::Url;
 use zeroize::Zeroizing;
 
-use super::{CredentialRefresher, Grant, google};
+use super::{CredentialRefresher, google};
 use crate::assertion::{AssertionClaims, AssertionSigner, BACKDATE};
-use crate::context::Setup;
+use crate::context::{Attempt, Setup};
 use crate::exchange::{ExchangeRequest, JWT_BEARER, Proof, exchange};
 use crate::form::EncodedForm;
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, line,
+    FieldError, Material, MaterialField, MaterialFormat, StrategySchema, bad_material, line,
 };
 use crate::redact::Redactor;
-use crate::response::{ACCESS_TOKEN, ID_TOKEN};
+use crate::response::ID_TOKEN;
 
 /// Mints tokens for a Google service account.
 #[derive(Clone, Copy, Debug)]
@@ -41,38 +40,28 @@ const PRIVATE_KEY: &str = "private_key";
 const KEY_ID: &str = "private_key_id";
 const TARGET_AUDIENCE: &str = "target_audience";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::GoogleServiceAccountJwt,
+    refused: FailureClass::GrantRefused,
+    remedy: "check that the service account exists and is enabled, that its key was not deleted, and, for a subject, that domain-wide delegation covers these scopes",
+    is_revocable: false,
     parts: &[&[
-        MaterialField::secret(
-            KEY_FILE,
-            MaterialFormat::Json,
-            "the key file of the service account",
-        )
-        .or("client_email and private_key")
-        .checked(|text| KeyFile::parse(text).map(drop)),
-        MaterialField::public(
-            EMAIL,
-            MaterialFormat::Line,
-            "the service account's email address",
-        )
-        .or(KEY_FILE),
-        MaterialField::secret(
-            PRIVATE_KEY,
-            MaterialFormat::Pem,
-            "the service account's private key (RSA)",
-        )
-        .or(KEY_FILE)
-        .checked(|text| AssertionSigner::rsa(text).map(drop)),
-        MaterialField::public(KEY_ID, MaterialFormat::Line, "the id of the private key"),
+        MaterialField::secret(KEY_FILE, "the key file of the service account")
+            .format(MaterialFormat::Json)
+            .or("client_email and private_key")
+            .checked(|text| KeyFile::parse(text).map(drop)),
+        MaterialField::public(EMAIL, "the service account's email address").or(KEY_FILE),
+        MaterialField::secret(PRIVATE_KEY, "the service account's private key (RSA)")
+            .format(MaterialFormat::Pem)
+            .or(KEY_FILE)
+            .checked(|text| AssertionSigner::rsa(text).map(drop)),
+        MaterialField::public(KEY_ID, "the id of the private key"),
         MaterialField::public(
             "subject",
-            MaterialFormat::Line,
             "the user to impersonate, with domain-wide delegation",
         ),
         MaterialField::public(
             TARGET_AUDIENCE,
-            MaterialFormat::Line,
             "requests an ID token with this audience instead of an access token with scopes",
         ),
     ]],
@@ -157,17 +146,9 @@ fn audience(token_url: &str) -> &str {
 
 /// The token endpoint and the field that determines it.
 fn endpoint(setup: &Setup<'_>) -> (&'static str, String) {
-    let file = || {
-        KeyFile::parse(setup.material.get(KEY_FILE)?)
-            .ok()?
-            .token_uri
-    };
-    google::endpoint(setup, KEY_FILE, file(), google::TOKEN_URLS)
-}
-
-/// The service account that the file impersonates.
-fn impersonation(setup: &Setup<'_>) -> Option<google::Impersonation> {
-    google::source(setup.material.get(KEY_FILE)?).1
+    let file = setup.material.get(KEY_FILE);
+    let uploaded = file.and_then(|text| KeyFile::parse(text).ok()?.token_uri);
+    google::endpoint(setup, KEY_FILE, uploaded, google::TOKEN_URLS)
 }
 
 /// An assertion that is itself the token
@@ -192,22 +173,14 @@ fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted
 
 #[async_trait]
 impl CredentialRefresher for GoogleServiceAccountJwt {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
     }
 
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "check that the service account exists and is enabled, that its key was not deleted, and, for a subject, that domain-wide delegation covers these scopes",
-        }
-    }
-
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        let impersonation = impersonation(setup).map(|account| account.endpoint(KEY_FILE));
-        std::iter::once(endpoint(setup))
-            .chain(impersonation)
-            .collect()
+        let mut endpoints = vec![endpoint(setup)];
+        endpoints.extend(google::impersonation(setup, KEY_FILE).map(|i| i.endpoint(KEY_FILE)));
+        endpoints
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -217,12 +190,8 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
             &[EMAIL, PRIVATE_KEY],
             &[EMAIL, PRIVATE_KEY, KEY_ID],
         );
-        let endpoints = self.endpoints(setup);
-        errors.extend(
-            endpoints
-                .iter()
-                .find_map(|e| google::check_endpoint(setup, e)),
-        );
+        let mut endpoints = self.endpoints(setup).into_iter();
+        errors.extend(endpoints.find_map(|e| google::check_endpoint(setup, &e)));
         let scopes = &setup.config.scopes;
         let problem = match (scopes.is_empty(), material.has(TARGET_AUDIENCE)) {
             (true, false) => "are missing; give scopes, or target_audience for an ID token",
@@ -233,25 +202,15 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         errors
     }
 
-    fn is_revocable(&self) -> bool {
-        false
-    }
-
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let material = &setup.material;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let material = &attempt.material;
         let account = SigningAccount::of(material)?;
         if account.is_foreign {
-            return self_signed(setup, &account);
+            return self_signed(attempt, &account);
         }
-        let impersonated = match impersonation(setup) {
-            Some(one) => Some((google::checked(setup, one.endpoint(KEY_FILE))?, one)),
-            None => None,
-        };
-        let url = google::checked(setup, endpoint(setup))?;
+        let impersonated = google::impersonation(attempt, KEY_FILE);
+        let impersonated = google::checked_impersonation(attempt, KEY_FILE, impersonated)?;
+        let url = google::checked(attempt, endpoint(attempt))?;
         let target_audience = material.get(TARGET_AUDIENCE);
         let claims = AssertionClaims {
             iss: &account.email,
@@ -260,32 +219,24 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
             scope: match (&impersonated, target_audience) {
                 (Some(_), _) => Some(google::CLOUD_PLATFORM.to_owned()),
                 (None, Some(_)) => None,
-                (None, None) => Some(setup.config.scopes.join(" ")),
+                (None, None) => Some(attempt.config.scopes.join(" ")),
             },
             target_audience,
-            ..AssertionClaims::dated(setup.context.skews.now(&url), ASSERTION_LIFETIME)
+            ..AssertionClaims::dated(attempt.context.skews.now(&url), ASSERTION_LIFETIME)
         };
         let assertion = account.signer.sign(&claims, PRIVATE_KEY)?;
         // Redact only the key: most of the key file is not secret, and redacting all of it would make errors
         // unreadable.
-        let mut redactor = Redactor::new([&account.secret]);
-        redactor.add(assertion.as_bytes());
-        let mut form = EncodedForm::new(JWT_BEARER);
-        form.add("assertion", assertion.as_bytes());
-        let request = ExchangeRequest {
-            url,
-            form,
-            redactor,
-            places: match target_audience {
-                Some(_) => ID_TOKEN.into(),
-                None => ACCESS_TOKEN.into(),
-            },
-            proof: Proof::Timestamped,
-            ..ExchangeRequest::default()
-        };
-        let minted = exchange(setup, deadline, request).await?.minted;
+        let redactor = Redactor::new([&account.secret]);
+        let mut request = ExchangeRequest::new(url, EncodedForm::new(JWT_BEARER), redactor);
+        request.add_secret("assertion", assertion.as_bytes());
+        request.proof = Proof::Timestamped;
+        if target_audience.is_some() {
+            request.places = ID_TOKEN.into();
+        }
+        let minted = exchange(attempt, request).await?.minted;
         match impersonated {
-            Some((url, one)) => one.exchange(setup, deadline, &minted.token, url).await,
+            Some(one) => one.exchange(attempt, &minted.token).await,
             None => Ok(minted),
         }
     }

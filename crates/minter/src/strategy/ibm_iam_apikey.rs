@@ -2,17 +2,15 @@
 //! ([documentation](https://cloud.ibm.com/docs/account?topic=account-iamtoken_from_apikey)). Its errors do not
 //! follow OAuth; see `classify`.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
 
-use super::{CredentialRefresher, Grant};
-use crate::context::Setup;
+use super::CredentialRefresher;
+use crate::context::{Attempt, Setup};
 use crate::exchange::{ExchangeRequest, exchange};
 use crate::form::EncodedForm;
-use crate::material::{MaterialField, MaterialFormat, MaterialSchema, bad_material};
+use crate::material::{MaterialField, StrategySchema};
 use crate::redact::Redactor;
 
 /// Mints tokens for an API key of IBM Cloud.
@@ -25,11 +23,13 @@ const GRANT_TYPE: &str = "urn:ibm:params:oauth:grant-type:apikey";
 
 const API_KEY: &str = "api_key";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::IbmIamApikey,
+    refused: FailureClass::GrantRefused,
+    remedy: "check in IBM Cloud (Manage, Access, API keys) that the key exists and is not locked or disabled; then configure the refresh with a new one",
+    is_revocable: false,
     parts: &[&[MaterialField::secret(
         API_KEY,
-        MaterialFormat::Line,
         "the API key of a service ID (preferred) or of a user",
     )
     .required()]],
@@ -44,43 +44,20 @@ fn endpoint(setup: &Setup<'_>) -> String {
 
 #[async_trait]
 impl CredentialRefresher for IbmIamApikey {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "check in IBM Cloud (Manage, Access, API keys) that the key exists and is not locked or disabled; then configure the refresh with a new one",
-        }
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
         vec![("token_url", endpoint(setup))]
     }
 
-    fn is_revocable(&self) -> bool {
-        false
-    }
-
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let key = setup
-            .material
-            .secret(API_KEY)
-            .ok_or_else(|| bad_material(API_KEY, "is missing"))?;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let key = attempt.material.require_secret(API_KEY)?;
         let mut form = EncodedForm::new(GRANT_TYPE);
         form.add("apikey", key.expose());
-        let request = ExchangeRequest {
-            url: endpoint(setup),
-            form,
-            redactor: Redactor::new([key]),
-            ..ExchangeRequest::default()
-        };
+        let request = ExchangeRequest::new(endpoint(attempt), form, Redactor::new([key]));
         // The refresh token in the response works only for IBM's own clients.
-        Ok(exchange(setup, deadline, request).await?.minted)
+        Ok(exchange(attempt, request).await?.minted)
     }
 }

@@ -3,18 +3,16 @@
 //! A strategy builds a token request from the configuration, and reads the token from the response. To add
 //! one, write its file, and add it to [`Strategy`] and to [`refresher`].
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
 use evermint_core::credential::RefreshConfig;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
-use crate::context::Setup;
+use crate::context::{Attempt, Setup};
 use crate::endpoint::EndpointRefused;
 use crate::form::EncodedForm;
-use crate::material::{FieldError, MaterialSchema};
+use crate::material::{FieldError, StrategySchema};
 use crate::revocation::{self, RevocationOutcome};
 
 pub(crate) mod aws;
@@ -52,25 +50,16 @@ pub use oauth2_token_exchange::OAuth2TokenExchange;
 /// A minting strategy.
 #[async_trait]
 pub trait CredentialRefresher: Send + Sync {
-    /// The name under which refreshes select this implementation.
-    fn strategy(&self) -> Strategy {
-        self.schema().strategy
-    }
+    /// The accepted material, and the other fixed properties.
+    fn schema(&self) -> &'static StrategySchema;
 
-    /// The accepted material.
-    fn schema(&self) -> &'static MaterialSchema;
-
-    /// The consequences of a refused grant.
-    fn grant(&self) -> Grant;
-
-    /// The endpoints that a mint calls, each with the field that determines it.
+    /// The endpoints that a mint calls, each with the field that determines it. By default, those of OAuth 2.0.
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        vec![("token_url", setup.config.token_url.clone())]
+        entra::endpoints(setup)
     }
 
     /// Checks the combination of fields, and the scopes, when a refresh is configured.
-    fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
-        let _ = setup;
+    fn check(&self, _setup: &Setup<'_>) -> Vec<FieldError> {
         Vec::new()
     }
 
@@ -84,8 +73,7 @@ pub trait CredentialRefresher: Send + Sync {
     ///
     /// # Errors
     /// If material is invalid.
-    fn grant_tokens(&self, setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
-        let _ = setup;
+    fn grant_tokens(&self, _setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
         Ok(Vec::new())
     }
 
@@ -96,39 +84,19 @@ pub trait CredentialRefresher: Send + Sync {
     /// A [`Failure`] without secrets.
     async fn revoke(
         &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
+        attempt: &Attempt<'_>,
         token: &Secret,
         hint: &str,
     ) -> Result<RevocationOutcome, Failure> {
-        let request = client::prove(setup, deadline, EncodedForm::default()).await?;
-        revocation::request(setup, deadline, request, token, hint).await
-    }
-
-    /// Whether issuers can revoke tokens of this strategy.
-    fn is_revocable(&self) -> bool {
-        true
+        let request = client::prove(attempt, EncodedForm::default()).await?;
+        revocation::request(attempt, request, token, hint).await
     }
 
     /// Runs one mint until the deadline.
     ///
     /// # Errors
     /// A [`Failure`] without secrets.
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure>;
-}
-
-/// The consequences of a refused grant (`invalid_grant`).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
-    /// [`FailureClass::GrantRefused`], or [`FailureClass::ConfigRefused`] if the grant consists of the
-    /// client itself.
-    pub refused: FailureClass,
-    /// A hint for the operator, in one line.
-    pub remedy: &'static str,
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure>;
 }
 
 /// Validates a refresh, and returns all problems with their fields.
@@ -136,7 +104,7 @@ pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
     let refresher = refresher(setup.config.strategy);
     let mut errors = Vec::new();
     for (field, url) in refresher.endpoints(setup) {
-        if let Err(refused) = setup.context.transport.check_endpoint(&url) {
+        if let Err(refused) = setup.context.transport.rules.check(&url) {
             errors.push(FieldError::new(field, refused.0));
         }
     }
@@ -158,9 +126,10 @@ pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
 /// # Errors
 /// [`EndpointRefused`] contains the setting to change.
 pub(crate) fn admit(setup: &Setup<'_>, url: &str) -> Result<(), EndpointRefused> {
+    let rules = &setup.context.transport.rules;
     match url.is_empty() {
         true => Ok(()),
-        false => setup.context.transport.admit(url, &setup.config.fixed_urls),
+        false => rules.admit(url, &setup.config.fixed_urls),
     }
 }
 
@@ -171,12 +140,9 @@ fn check_revocation(setup: &Setup<'_>) -> Option<FieldError> {
         return None;
     }
     let strategy = setup.config.strategy;
-    let problem = match refresher(strategy).is_revocable() {
+    let problem = match refresher(strategy).schema().is_revocable {
         false => format!("is not supported by {strategy}: its tokens cannot be revoked"),
-        true => match admit(setup, url) {
-            Ok(()) => return None,
-            Err(refused) => refused.to_string(),
-        },
+        true => admit(setup, url).err()?.to_string(),
     };
     Some(FieldError::new("revoke_url", problem))
 }
@@ -206,16 +172,10 @@ impl Outputs {
             .outputs
             .keys()
             .filter(|n| !known.contains(&n.as_str()));
+        let strategy = config.strategy;
         let surplus = surplus.next().map(|name| match known {
-            [] => format!(
-                "contains {name:?}; {} returns only the token",
-                config.strategy
-            ),
-            known => format!(
-                "contains {name:?}; {} returns {}",
-                config.strategy,
-                known.join(", ")
-            ),
+            [] => format!("contains {name:?}; {strategy} returns only the token"),
+            known => format!("contains {name:?}; {strategy} returns {}", known.join(", ")),
         });
         let problems = lacking.into_iter().chain(surplus);
         problems.map(|p| FieldError::new("outputs", p)).collect()
@@ -250,7 +210,7 @@ mod tests {
     fn every_strategy_has_its_own_implementation_and_a_schema_without_doubles() {
         for strategy in Strategy::ALL {
             let schema = refresher(strategy).schema();
-            assert_eq!(refresher(strategy).strategy(), strategy);
+            assert_eq!(schema.strategy, strategy);
             let names: BTreeSet<_> = schema.fields().map(|field| field.name).collect();
             assert_eq!(names.len(), schema.fields().count());
             assert!(schema.fields().all(|field| !field.about.is_empty()));

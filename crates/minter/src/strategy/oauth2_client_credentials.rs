@@ -1,23 +1,24 @@
 //! `oauth2-client-credentials`: the client itself is the grant
 //! ([RFC 6749 §4.4](https://www.rfc-editor.org/rfc/rfc6749#section-4.4)).
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
 
-use super::{CredentialRefresher, Grant, client, entra};
-use crate::context::Setup;
+use super::{CredentialRefresher, client, entra};
+use crate::context::{Attempt, Setup};
 use crate::exchange::exchange;
-use crate::material::{FieldError, MaterialSchema};
+use crate::material::{FieldError, StrategySchema};
 
 /// Mints tokens for the client itself.
 #[derive(Clone, Copy, Debug)]
 pub struct OAuth2ClientCredentials;
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::OAuth2ClientCredentials,
+    refused: FailureClass::ConfigRefused,
+    remedy: "check the client's registration at the issuer",
+    is_revocable: true,
     parts: &[
         &[client::CLIENT_ID.required()],
         client::AUTHENTICATION,
@@ -29,19 +30,8 @@ const SCHEMA: MaterialSchema = MaterialSchema {
 
 #[async_trait]
 impl CredentialRefresher for OAuth2ClientCredentials {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::ConfigRefused,
-            remedy: "check the client's registration at the issuer",
-        }
-    }
-
-    fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        entra::endpoints(setup)
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -51,13 +41,9 @@ impl CredentialRefresher for OAuth2ClientCredentials {
         errors
     }
 
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let request = client::request(setup, deadline, "client_credentials").await?;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let request = client::request(attempt, "client_credentials").await?;
         // The response should not contain a refresh token (RFC 6749 §4.4.3); ignore it.
-        Ok(exchange(setup, deadline, request).await?.minted)
+        Ok(exchange(attempt, request).await?.minted)
     }
 }

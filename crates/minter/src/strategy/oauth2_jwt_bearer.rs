@@ -2,21 +2,20 @@
 //! ([RFC 7523 §2.1](https://www.rfc-editor.org/rfc/rfc7523#section-2.1)) that is signed here or read from a
 //! file.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
-use super::{CredentialRefresher, Grant, client, entra};
+use super::{CredentialRefresher, client, entra};
 use crate::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner};
-use crate::context::Setup;
-use crate::exchange::{ExchangeRequest, JWT_BEARER, Proof, exchange};
+use crate::context::{Attempt, Setup};
+use crate::exchange::{JWT_BEARER, Proof, exchange};
 use crate::material::{
-    FieldError, Material, MaterialField, MaterialFormat, MaterialSchema, bad_material, object,
+    FieldError, MaterialField, MaterialFormat, StrategySchema, bad_material, object,
 };
 
 /// Mints tokens with a JWT assertion as the grant.
@@ -33,59 +32,53 @@ const LIFETIME: &str = "assertion_lifetime_seconds";
 const CLAIMS: &str = "assertion_claims";
 const FILE: &str = "assertion_file";
 
-/// Default validity of an assertion in seconds; the maximum at some issuers.
-const DEFAULT_LIFETIME: u32 = 180;
+/// Default validity of an assertion; the maximum at some issuers.
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(180);
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::OAuth2JwtBearer,
+    refused: FailureClass::GrantRefused,
+    remedy: "check that the issuer knows the key and its id, that assertion_issuer and assertion_audience are correct, and that the subject exists and has consented",
+    is_revocable: true,
     parts: &[
         &[
-            MaterialField::secret(
-                KEY,
-                MaterialFormat::Pem,
-                "the private key that signs the assertion",
-            )
-            .or(FILE)
-            .checked(|pem| AssertionSigner::new(pem).map(drop)),
+            MaterialField::secret(KEY, "the private key that signs the assertion")
+                .format(MaterialFormat::Pem)
+                .or(FILE)
+                .checked(|pem| AssertionSigner::new(pem).map(drop)),
             MaterialField::public(
                 ISSUER,
-                MaterialFormat::Line,
                 "the issuer of the assertion (claim iss), as registered at the token issuer",
             )
             .or(FILE),
             MaterialField::public(
                 SUBJECT,
-                MaterialFormat::Line,
                 "the subject of the token (claim sub); default: the issuer of the assertion",
             ),
             MaterialField::public(
                 AUDIENCE,
-                MaterialFormat::Line,
                 "the audience of the assertion (claim aud); default: the token endpoint",
             ),
-            MaterialField::public(KEY_ID, MaterialFormat::Line, "the id of the key"),
+            MaterialField::public(KEY_ID, "the id of the key"),
             MaterialField::public(
                 ALGORITHM,
-                MaterialFormat::OneOf(ALGORITHMS),
                 "the signature algorithm of the assertion; default: the one that matches the key",
-            ),
+            )
+            .format(MaterialFormat::OneOf(ALGORITHMS)),
             MaterialField::public(
                 LIFETIME,
-                MaterialFormat::Number,
                 "validity of the assertion in seconds, 10 to 3600; default: 180",
             )
+            .format(MaterialFormat::Number)
             .checked(|text| lifetime(text).map(drop)),
-            MaterialField::public(
-                CLAIMS,
-                MaterialFormat::Json,
-                "additional claims as a JSON object",
-            )
-            .checked(|text| claims(text).map(drop)),
+            MaterialField::public(CLAIMS, "additional claims as a JSON object")
+                .format(MaterialFormat::Json)
+                .checked(|text| claims(text).map(drop)),
             MaterialField::public(
                 FILE,
-                MaterialFormat::Path,
                 "a file on the replicas with an assertion, instead of a key",
             )
+            .format(MaterialFormat::Path)
             .or("private_key and assertion_issuer"),
         ],
         &[client::CLIENT_ID],
@@ -111,23 +104,13 @@ fn claims(text: &str) -> Result<Map<String, Value>, String> {
     }
 }
 
-fn signer(material: &Material<'_>) -> Result<AssertionSigner, (&'static str, String)> {
-    let pem = material.get(KEY).ok_or((KEY, "is missing".to_owned()))?;
-    let signer = AssertionSigner::new(pem)
-        .map_err(|problem| (KEY, problem))?
-        .key_id(material.get(KEY_ID));
-    match material.get(ALGORITHM) {
-        Some(name) => signer.algorithm(name).map_err(|p| (ALGORITHM, p)),
-        None => Ok(signer),
-    }
-}
-
 fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let material = &setup.material;
     let bad = |name: &'static str| move |problem: String| bad_material(name, &problem);
-    let signer = signer(material).map_err(|(name, problem)| bad_material(name, &problem))?;
+    let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM])
+        .map_err(|e| bad_material(&e.field, &e.problem))?;
     let lifetime = material.get(LIFETIME).map(lifetime).transpose();
-    let lifetime = lifetime.map_err(bad(LIFETIME))?;
+    let lifetime = lifetime.map_err(bad(LIFETIME))?.unwrap_or(DEFAULT_LIFETIME);
     let more = material.get(CLAIMS).map(claims).transpose();
     let iss = material.require(ISSUER)?;
     let claims = AssertionClaims {
@@ -135,29 +118,15 @@ fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
         sub: Some(material.get(SUBJECT).unwrap_or(iss)),
         aud: material.get(AUDIENCE).unwrap_or(url),
         more: more.map_err(bad(CLAIMS))?.unwrap_or_default(),
-        ..AssertionClaims::dated(
-            setup.context.skews.now(url),
-            lifetime.unwrap_or(Duration::from_secs(DEFAULT_LIFETIME.into())),
-        )
+        ..AssertionClaims::dated(setup.context.skews.now(url), lifetime)
     };
     signer.sign(&claims, KEY)
 }
 
 #[async_trait]
 impl CredentialRefresher for OAuth2JwtBearer {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "check that the issuer knows the key and its id, that assertion_issuer and assertion_audience are correct, and that the subject exists and has consented",
-        }
-    }
-
-    fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        entra::endpoints(setup)
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -166,13 +135,9 @@ impl CredentialRefresher for OAuth2JwtBearer {
             KEY, ISSUER, SUBJECT, AUDIENCE, KEY_ID, ALGORITHM, LIFETIME, CLAIMS,
         ];
         let mut errors = material.check_either(FILE, &[KEY, ISSUER], &own);
-        if material
-            .get(KEY)
-            .is_some_and(|pem| AssertionSigner::new(pem).is_ok())
-            && let Err((field, problem)) = signer(material)
-        {
-            errors.push(FieldError::new(field, problem));
-        }
+        // An invalid key is reported by the check of its own field.
+        let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM]);
+        errors.extend(signer.err().filter(|error| error.field != KEY));
         errors.extend(setup.check_path(FILE));
         errors.extend(client::check(setup));
         errors.extend(client::check_id(material));
@@ -180,30 +145,20 @@ impl CredentialRefresher for OAuth2JwtBearer {
         errors
     }
 
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let mut request = client::request(setup, deadline, JWT_BEARER).await?;
-        match setup.material.get(FILE) {
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let mut request = client::request(attempt, JWT_BEARER).await?;
+        match attempt.material.get(FILE) {
             Some(path) => {
-                let files = &setup.context.token_files;
-                let assertion = files.read(&**deadline, FILE, path).await?;
-                add(&mut request, assertion.expose());
+                let assertion = attempt.read_token_file(FILE, path).await?;
+                request.add_secret("assertion", assertion.expose());
                 request.proof = Proof::FromFile;
             }
             None => {
-                let assertion = sign(setup, &request.url)?;
-                add(&mut request, assertion.as_bytes());
+                let assertion = sign(attempt, &request.url)?;
+                request.add_secret("assertion", assertion.as_bytes());
                 request.proof = Proof::Timestamped;
             }
         }
-        Ok(exchange(setup, deadline, request).await?.minted)
+        Ok(exchange(attempt, request).await?.minted)
     }
-}
-
-fn add(request: &mut ExchangeRequest, assertion: &[u8]) {
-    request.redactor.add(assertion);
-    request.form.add("assertion", assertion);
 }

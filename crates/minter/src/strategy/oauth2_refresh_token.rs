@@ -2,17 +2,15 @@
 //! ([RFC 6749 §6](https://www.rfc-editor.org/rfc/rfc6749#section-6)). If the response contains a new refresh
 //! token, it replaces the old one; otherwise the old one stays valid.
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
-use super::{CredentialRefresher, Grant, client, entra};
-use crate::context::Setup;
+use super::{CredentialRefresher, client, entra};
+use crate::context::{Attempt, Setup};
 use crate::exchange::exchange;
-use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema, bad_material};
+use crate::material::{FieldError, MaterialField, StrategySchema};
 
 /// Mints tokens with a refresh token.
 #[derive(Clone, Copy, Debug)]
@@ -20,14 +18,16 @@ pub struct OAuth2RefreshToken;
 
 const REFRESH_TOKEN: &str = "refresh_token";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::OAuth2RefreshToken,
+    refused: FailureClass::GrantRefused,
+    remedy: "authorize again, and use the new refresh token only here: the old one has expired, was revoked or was used elsewhere",
+    is_revocable: true,
     parts: &[
         &[
             client::CLIENT_ID.required(),
             MaterialField::secret(
                 REFRESH_TOKEN,
-                MaterialFormat::Line,
                 "the current refresh token of the grant; nothing else may use it from now on",
             )
             .required(),
@@ -41,19 +41,8 @@ const SCHEMA: MaterialSchema = MaterialSchema {
 
 #[async_trait]
 impl CredentialRefresher for OAuth2RefreshToken {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "authorize again, and use the new refresh token only here: the old one has expired, was revoked or was used elsewhere",
-        }
-    }
-
-    fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        entra::endpoints(setup)
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -63,26 +52,15 @@ impl CredentialRefresher for OAuth2RefreshToken {
     }
 
     fn grant_tokens(&self, setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
-        Ok(setup
-            .material
-            .secret(REFRESH_TOKEN)
-            .cloned()
-            .into_iter()
-            .collect())
+        let token = setup.material.secret(REFRESH_TOKEN);
+        Ok(Vec::from_iter(token.cloned()))
     }
 
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let old = setup
-            .material
-            .secret(REFRESH_TOKEN)
-            .ok_or_else(|| bad_material(REFRESH_TOKEN, "is missing"))?;
-        let mut request = client::request(setup, deadline, REFRESH_TOKEN).await?;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let old = attempt.material.require_secret(REFRESH_TOKEN)?;
+        let mut request = client::request(attempt, REFRESH_TOKEN).await?;
         request.form.add(REFRESH_TOKEN, old.expose());
-        let tokens = exchange(setup, deadline, request).await?;
+        let tokens = exchange(attempt, request).await?;
         Ok(tokens.renewing(REFRESH_TOKEN, old))
     }
 }

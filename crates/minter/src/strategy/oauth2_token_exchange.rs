@@ -1,16 +1,14 @@
 //! `oauth2-token-exchange`: exchanges a foreign token for one of this issuer
 //! ([RFC 8693](https://www.rfc-editor.org/rfc/rfc8693)).
 
-use std::sync::Arc;
-
 use async_trait::async_trait;
-use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::strategy::Strategy;
 
-use super::{CredentialRefresher, Grant, client, entra};
-use crate::context::Setup;
+use super::{CredentialRefresher, client, entra};
+use crate::context::{Attempt, Setup};
 use crate::exchange::{Proof, TOKEN_EXCHANGE, exchange};
-use crate::material::{FieldError, MaterialField, MaterialFormat, MaterialSchema};
+use crate::material::{FieldError, MaterialField, MaterialFormat, StrategySchema, ensure};
 
 /// Mints tokens by exchanging a foreign token.
 #[derive(Clone, Copy, Debug)]
@@ -40,46 +38,40 @@ const REQUESTED: &str = "requested_token_type";
 /// The default type of the exchanged token.
 const JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
 
-const SCHEMA: MaterialSchema = MaterialSchema {
+const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::OAuth2TokenExchange,
+    refused: FailureClass::GrantRefused,
+    remedy: "the exchanged token has expired or is not accepted by the issuer: configure a new one, and check its type, issuer and audience",
+    is_revocable: true,
     parts: &[
         &[
-            MaterialField::secret(SUBJECT.token, MaterialFormat::Line, "the token to exchange")
-                .or(SUBJECT.file),
+            MaterialField::secret(SUBJECT.token, "the token to exchange").or(SUBJECT.file),
             MaterialField::public(
                 SUBJECT.file,
-                MaterialFormat::Path,
                 "a file on the replicas with the token to exchange",
             )
+            .format(MaterialFormat::Path)
             .or(SUBJECT.token),
             MaterialField::public(
                 SUBJECT.kind,
-                MaterialFormat::Line,
                 "the URI of its type; default: urn:ietf:params:oauth:token-type:jwt",
             )
             .checked(uri),
             MaterialField::secret(
                 ACTOR.token,
-                MaterialFormat::Line,
                 "the token of the actor, if somebody acts for the subject",
             ),
             MaterialField::public(
                 ACTOR.file,
-                MaterialFormat::Path,
                 "a file on the replicas with the token of the actor",
-            ),
+            )
+            .format(MaterialFormat::Path),
             MaterialField::public(
                 ACTOR.kind,
-                MaterialFormat::Line,
                 "the URI of its type; default: urn:ietf:params:oauth:token-type:jwt",
             )
             .checked(uri),
-            MaterialField::public(
-                REQUESTED,
-                MaterialFormat::Line,
-                "the URI of the requested token type",
-            )
-            .checked(uri),
+            MaterialField::public(REQUESTED, "the URI of the requested token type").checked(uri),
         ],
         &[client::CLIENT_ID],
         client::AUTHENTICATION,
@@ -90,30 +82,15 @@ const SCHEMA: MaterialSchema = MaterialSchema {
 
 /// Checks a token type URI ([RFC 8693 §3](https://www.rfc-editor.org/rfc/rfc8693#section-3)).
 pub(crate) fn uri(text: &str) -> Result<(), String> {
-    match text.contains(':') {
-        true => Ok(()),
-        false => Err(format!(
-            "is not a URI; the types of RFC 8693 begin with {}",
-            JWT.trim_end_matches("jwt")
-        )),
-    }
+    let problem =
+        "is not a URI; the types of RFC 8693 begin with urn:ietf:params:oauth:token-type:";
+    ensure(text.contains(':'), problem)
 }
 
 #[async_trait]
 impl CredentialRefresher for OAuth2TokenExchange {
-    fn schema(&self) -> &'static MaterialSchema {
+    fn schema(&self) -> &'static StrategySchema {
         &SCHEMA
-    }
-
-    fn grant(&self) -> Grant {
-        Grant {
-            refused: FailureClass::GrantRefused,
-            remedy: "the exchanged token has expired or is not accepted by the issuer: configure a new one, and check its type, issuer and audience",
-        }
-    }
-
-    fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        entra::endpoints(setup)
     }
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
@@ -143,28 +120,24 @@ impl CredentialRefresher for OAuth2TokenExchange {
         errors
     }
 
-    async fn refresh(
-        &self,
-        setup: &Setup<'_>,
-        deadline: &Arc<dyn MintDeadline>,
-    ) -> Result<Minted, Failure> {
-        let material = &setup.material;
-        let mut request = client::request(setup, deadline, TOKEN_EXCHANGE).await?;
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let material = &attempt.material;
+        let mut request = client::request(attempt, TOKEN_EXCHANGE).await?;
         for Party { token, file, kind } in [SUBJECT, ACTOR] {
             let is_actor = token == ACTOR.token;
             if is_actor && !material.has(token) && !material.has(file) {
                 continue;
             }
-            let presented = setup.presented(&**deadline, token, file).await?;
-            request.redactor.add(presented.token.expose());
-            request.form.add(token, presented.token.expose());
-            request.form.add(kind, material.get(kind).unwrap_or(JWT));
-            if presented.proof == Proof::FromFile {
+            if let (None, Some(path)) = (material.secret(token), material.get(file)) {
+                request.add_secret(token, attempt.read_token_file(file, path).await?.expose());
                 request.proof = Proof::FromFile;
+            } else {
+                request.add_secret(token, material.require_secret(token)?.expose());
             }
+            request.form.add(kind, material.get(kind).unwrap_or(JWT));
         }
         request.form.add_some(REQUESTED, material.get(REQUESTED));
         // `access_token` contains tokens of every type (RFC 8693 §2.2.1).
-        Ok(exchange(setup, deadline, request).await?.minted)
+        Ok(exchange(attempt, request).await?.minted)
     }
 }
