@@ -81,11 +81,7 @@ impl Default for Builder {
 impl Builder {
     /// The URLs of the replicas, at most 64: `https://host:port`, or `http://` on this machine. If a
     /// host name resolves to several addresses, each counts as an endpoint.
-    pub fn endpoints<I>(mut self, urls: I) -> Self
-    where
-        I: IntoIterator,
-        I::Item: Into<String>,
-    {
+    pub fn endpoints(mut self, urls: impl IntoIterator<Item: Into<String>>) -> Self {
         self.endpoints = urls.into_iter().map(Into::into).collect();
         self
     }

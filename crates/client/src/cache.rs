@@ -83,9 +83,7 @@ impl NewestBundle {
 
     /// The `known_revision` of the next request.
     pub(crate) fn revision(&self) -> &str {
-        self.held
-            .as_ref()
-            .map_or("", |h| &h.content.bundle.revision)
+        self.held().map_or("", |h| &h.content.bundle.revision)
     }
 
     pub(crate) fn held(&self) -> Option<&CachedBundle> {
@@ -110,14 +108,9 @@ impl NewestBundle {
         let new = update
             .content
             .filter(|c| before.is_none_or(|h| h.content.bundle.revision != c.bundle.revision));
-        let change = if new.is_some() {
-            CacheChange::Changed
-        } else {
-            CacheChange::Confirmed
-        };
-        let content = match (new, before) {
-            (Some(content), _) => Arc::new(content),
-            (None, Some(held)) => Arc::clone(&held.content),
+        let (content, change) = match (new, before) {
+            (Some(content), _) => (Arc::new(content), CacheChange::Changed),
+            (None, Some(held)) => (Arc::clone(&held.content), CacheChange::Confirmed),
             (None, None) => return Err(RejectedUpdate::NoBundle),
         };
         let clock_before = before.map(|h| h.clock);

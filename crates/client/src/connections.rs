@@ -36,25 +36,20 @@ pub(crate) struct Connections {
     pub(crate) channels: HashMap<EndpointAddress, Channel>,
 }
 
-/// A response, with the time of its request on this machine's clock.
-pub(crate) struct TimedResponse<T> {
-    pub(crate) sent: MonoMs,
-    pub(crate) message: T,
-}
-
-/// A stream and its first message.
+/// The time of the request, the first message of a stream, and the rest.
 pub(crate) type OpenStream = (
-    TimedResponse<v1::WatchBundleResponse>,
+    MonoMs,
+    v1::WatchBundleResponse,
     Streaming<v1::WatchBundleResponse>,
 );
 
 impl Connections {
-    /// Requests the bundle once.
+    /// Requests the bundle once. Also returns the time of the request on this machine's clock.
     pub(crate) async fn call(
         &mut self,
         target: EndpointAddress,
         request: v1::GetBundleRequest,
-    ) -> Result<TimedResponse<v1::GetBundleResponse>, CallFailure> {
+    ) -> Result<(MonoMs, v1::GetBundleResponse), CallFailure> {
         let bound = self.timing.attempt;
         let mut client = self.client(target)?;
         let attempt = async {
@@ -62,7 +57,7 @@ impl Connections {
             let sent = self.clock.read().boot;
             let answer = client.get_bundle(request).await;
             let message = answer.map_err(|s| CallFailure::of_call(&s))?.into_inner();
-            Ok(TimedResponse { sent, message })
+            Ok((sent, message))
         };
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
@@ -89,18 +84,13 @@ impl Connections {
                 .map_err(|s| CallFailure::of_stream(&s, false))?
                 .into_inner();
             let message = next(&mut stream, bound).await?;
-            Ok((TimedResponse { sent, message }, stream))
+            Ok((sent, message, stream))
         };
         let outcome = timeout(bound, attempt).await;
         outcome.unwrap_or_else(|_| {
             self.channels.remove(&target);
             Err(CallFailure::silent(bound))
         })
-    }
-
-    /// Closes the connections to endpoints that were removed.
-    pub(crate) fn retain(&mut self, stays: impl Fn(&EndpointAddress) -> bool) {
-        self.channels.retain(|target, _| stays(target));
     }
 
     fn client(&mut self, target: EndpointAddress) -> Result<BundlesClient<Channel>, CallFailure> {
@@ -120,12 +110,6 @@ impl Connections {
     /// Connects to the address; TLS and requests name the URL's host.
     fn connect(&self, target: EndpointAddress) -> Result<Channel, CallFailure> {
         let url = &self.urls[target.url];
-        let Timing {
-            connect,
-            keepalive,
-            keepalive_timeout,
-            ..
-        } = self.timing;
         // The connector does TLS, so tonic must not.
         let endpoint = Endpoint::from_shared(format!("http://{}", target.address));
         let endpoint = endpoint.map_err(CallFailure::transient)?;
@@ -133,10 +117,10 @@ impl Connections {
             .origin(url.origin().clone())
             .user_agent(concat!("evermint-client/", env!("CARGO_PKG_VERSION")))
             .map_err(CallFailure::transient)?
-            .connect_timeout(connect)
-            .tcp_keepalive(Some(keepalive))
-            .http2_keep_alive_interval(keepalive)
-            .keep_alive_timeout(keepalive_timeout)
+            .connect_timeout(self.timing.connect)
+            .tcp_keepalive(Some(self.timing.keepalive))
+            .http2_keep_alive_interval(self.timing.keepalive)
+            .keep_alive_timeout(self.timing.keepalive_timeout)
             .keep_alive_while_idle(true);
         let Some(name) = url.certified() else {
             return Ok(endpoint.connect_lazy());

@@ -106,10 +106,10 @@ impl Driver {
             min_generation: self.cache.newest_generation().0,
             ..v1::GetBundleRequest::default()
         };
-        let answer = self.connections.call(target, request).await?;
-        let update = ReceivedUpdate::answer(answer.message);
+        let (sent, answer) = self.connections.call(target, request).await?;
+        let update = ReceivedUpdate::answer(answer);
         let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
-        self.update(target, update, Some(answer.sent))
+        self.update(target, update, Some(sent))
     }
 
     async fn call(&mut self, target: EndpointAddress) {
@@ -142,9 +142,9 @@ impl Driver {
         let begun = self.connections.watch(target, request).await;
         let began = Instant::now();
         let failure = match begun {
-            Ok((first, stream)) => {
-                let update = ReceivedUpdate::message(first.message);
-                match self.update(target, update, Some(first.sent)) {
+            Ok((sent, first, stream)) => {
+                let update = ReceivedUpdate::message(first);
+                match self.update(target, update, Some(sent)) {
                     Ok(()) => match self.follow(target, stream).await {
                         Some(failure) => failure,
                         None => return self.scheduler.ended(began.elapsed()),
@@ -301,27 +301,16 @@ impl Driver {
         } else {
             tracing::warn!({ names::ENDPOINT } = endpoint, { names::CAUSE } = %cause, "endpoint failed");
         }
-        let refusal = match failure.kind {
-            CallFailureKind::Refused(refusal) => {
-                if let (Code::Unauthenticated, Some(source)) =
-                    (refusal.code, &self.connections.source)
-                {
-                    source.refused();
-                }
-                Some(refusal)
+        if matches!(failure.kind, CallFailureKind::SandboxNotFound(_)) && self.cache.clear() {
+            tracing::warn!("the sandbox was deleted");
+            self.publish(CacheChange::Changed);
+        }
+        let refusal = failure.kind.refusal().cloned();
+        if let Some(refusal) = &refusal {
+            if let (Code::Unauthenticated, Some(source)) = (refusal.code, &self.connections.source)
+            {
+                source.refused();
             }
-            CallFailureKind::SandboxNotFound(refusal) => {
-                if self.cache.clear() {
-                    tracing::warn!("the sandbox was deleted");
-                    self.publish(CacheChange::Changed);
-                }
-                Some(refusal)
-            }
-            CallFailureKind::Transient(_)
-            | CallFailureKind::Cut(_)
-            | CallFailureKind::Silent(_) => None,
-        };
-        if refusal.is_some() {
             self.state.counters.refusals.inc();
         }
         let now = self.now();
@@ -368,15 +357,13 @@ impl Driver {
         for (url, addresses) in addresses.iter().enumerate() {
             self.endpoints.resolved(url, addresses);
         }
-        self.connections
-            .retain(|target| self.endpoints.knows(*target));
+        let channels = &mut self.connections.channels;
+        channels.retain(|target, _| self.endpoints.knows(*target));
     }
 
     fn name(&self, target: EndpointAddress) -> String {
-        format!(
-            "{} at {}",
-            self.connections.urls[target.url], target.address
-        )
+        let url = self.connections.urls[target.url].origin();
+        format!("{url} at {}", target.address)
     }
 
     /// Monotonic time since the driver started.

@@ -75,12 +75,9 @@ impl Endpoints {
     pub(crate) fn resolved(&mut self, url: usize, addresses: &[SocketAddr]) {
         self.known
             .retain(|k| k.target.url != url || addresses.contains(&k.target.address));
-        for address in addresses {
-            let target = EndpointAddress {
-                url,
-                address: *address,
-            };
-            if self.known.iter().all(|k| k.target != target) {
+        for &address in addresses {
+            let target = EndpointAddress { url, address };
+            if !self.knows(target) {
                 let rank = self.jitter.next_u64();
                 self.known.push(EndpointHealth {
                     target,
@@ -154,15 +151,13 @@ impl Endpoints {
         pushback: Option<Duration>,
     ) {
         let Backoff { base, cap } = self.backoff;
-        let mut jitter = self.jitter.clone();
-        if let Some(known) = self.find(target) {
+        if let Some(known) = self.known.iter_mut().find(|k| k.target == target) {
             let doubled = base.saturating_mul(1 << known.failures.min(20));
-            let backoff = jitter.backoff(doubled.min(cap));
+            let backoff = self.jitter.backoff(doubled.min(cap));
             known.failures = known.failures.saturating_add(1);
             known.backoff_until = now + backoff.max(pushback.unwrap_or_default());
             known.refusal = refusal;
         }
-        self.jitter = jitter;
         if self.current == Some(target) {
             self.current = None;
         }

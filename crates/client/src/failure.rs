@@ -112,15 +112,20 @@ impl CallFailure {
 }
 
 impl CallFailureKind {
+    /// The response, if a retry does not change it.
+    pub(crate) fn refusal(&self) -> Option<&PermanentError> {
+        match self {
+            Self::Refused(refusal) | Self::SandboxNotFound(refusal) => Some(refusal),
+            Self::Transient(_) | Self::Cut(_) | Self::Silent(_) => None,
+        }
+    }
+
     /// Whether the stream ended because its token expired. The client may have a newer token.
     pub(crate) fn is_end_of_token(&self) -> bool {
-        match self {
-            Self::Refused(refusal) => {
-                refusal.code == Code::Unauthenticated
-                    && refusal.reason.as_deref() == Some(TOKEN_EXPIRED)
-            }
-            Self::Transient(_) | Self::SandboxNotFound(_) | Self::Cut(_) | Self::Silent(_) => false,
-        }
+        self.refusal().is_some_and(|refusal| {
+            refusal.code == Code::Unauthenticated
+                && refusal.reason.as_deref() == Some(TOKEN_EXPIRED)
+        })
     }
 }
 

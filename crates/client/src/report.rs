@@ -14,7 +14,7 @@ use tonic::transport::Channel;
 
 use crate::connections::authenticated;
 use crate::error::Error;
-use crate::failure::{CallFailure, CallFailureKind};
+use crate::failure::CallFailure;
 use crate::token_source::TokenSource;
 
 /// The cluster's answer to a report.
@@ -64,24 +64,13 @@ impl ActiveEndpoint {
                 .await;
             answer.map_err(|status| CallFailure::of_call(&status))
         };
-        let answer = match timeout(self.bound, attempt).await {
-            Ok(Ok(answer)) => answer.into_inner(),
-            Ok(Err(failure)) => {
-                return Err(match failure.kind {
-                    CallFailureKind::Refused(refusal)
-                    | CallFailureKind::SandboxNotFound(refusal) => refusal.into(),
-                    other @ (CallFailureKind::Transient(_)
-                    | CallFailureKind::Cut(_)
-                    | CallFailureKind::Silent(_)) => Error::Unanswered(other.to_string()),
-                });
-            }
-            Err(_) => {
-                return Err(Error::Unanswered(format!(
-                    "no answer within {:?}",
-                    self.bound
-                )));
-            }
+        let late = |_| Error::Unanswered(format!("no answer within {:?}", self.bound));
+        let failed = |failure: CallFailure| match failure.kind.refusal() {
+            Some(refusal) => refusal.clone().into(),
+            None => Error::Unanswered(failure.kind.to_string()),
         };
+        let answer = timeout(self.bound, attempt).await.map_err(late)?;
+        let answer = answer.map_err(failed)?.into_inner();
         Ok(match answer.outcome() {
             Outcome::Due => Report::Due,
             Outcome::Superseded => Report::Superseded,

@@ -147,7 +147,7 @@ impl TokenRenewer {
     /// Uses the content of the file if it is new.
     fn use_file_token(&mut self, read: std::io::Result<Secret>) {
         match read {
-            Ok(token) if self.is_seen(&token) => {}
+            Ok(token) if self.seen.as_ref().map(Secret::expose) == Some(token.expose()) => {}
             Ok(token) => {
                 self.seen = Some(token.clone());
                 self.hold(token);
@@ -161,11 +161,6 @@ impl TokenRenewer {
                 self.log_once(cause, "cannot read the sandbox token from its file");
             }
         }
-    }
-
-    fn is_seen(&self, token: &Secret) -> bool {
-        let seen = self.seen.as_ref();
-        seen.is_some_and(|seen| seen.expose() == token.expose())
     }
 
     fn hold(&self, token: Secret) {
@@ -186,16 +181,12 @@ impl TokenRenewer {
         if asked < self.renew_at {
             return;
         }
-        let renewed = timeout(
-            self.renewal_timeout,
-            renewed(active_endpoint.channel.clone(), &held),
-        )
-        .await;
-        let problem = match renewed {
-            Ok(Ok(next)) => {
+        let renewing = renewed(active_endpoint.channel.clone(), &held);
+        let problem = match timeout(self.renewal_timeout, renewing).await {
+            Ok(Ok((token, lifetime))) => {
                 state.counters.renewals.inc();
-                self.hold(next.token);
-                self.renew_at = asked + next.lifetime * 4 / 5;
+                self.hold(token);
+                self.renew_at = asked + lifetime * 4 / 5;
                 let in_file = matches!(self.file, Some((_, Renewals::InFile)));
                 self.write_at = in_file.then_some(asked);
                 self.logged = None;
@@ -261,19 +252,14 @@ impl TokenRenewer {
     }
 }
 
-struct Next {
-    token: Secret,
-    /// Measured from the time of the request.
-    lifetime: Duration,
-}
-
 enum RenewalProblem {
     /// The token has expired or was revoked.
     Rejected(String),
     Transient(String),
 }
 
-async fn renewed(channel: Channel, held: &Secret) -> Result<Next, RenewalProblem> {
+/// Returns the next token, and its lifetime from the time of the request.
+async fn renewed(channel: Channel, held: &Secret) -> Result<(Secret, Duration), RenewalProblem> {
     let request = authenticated(Some(held), v1::RenewSandboxTokenRequest {}).await;
     let request = request.map_err(|failure| RenewalProblem::Transient(failure.kind.to_string()))?;
     let mut client = SandboxTokensClient::new(channel);
@@ -286,8 +272,5 @@ async fn renewed(channel: Channel, held: &Secret) -> Result<Next, RenewalProblem
     })?;
     let answer = answer.into_inner();
     let lifetime = answer.expires_at_ms.saturating_sub(answer.server_time_ms);
-    Ok(Next {
-        token: Secret::from(answer.token),
-        lifetime: Duration::from_millis(lifetime),
-    })
+    Ok((Secret::from(answer.token), Duration::from_millis(lifetime)))
 }

@@ -110,8 +110,7 @@ impl Scheduler {
     /// cut it; the caller then calls the same endpoint.
     pub(crate) fn cut(&mut self, lived: Duration) -> bool {
         if lived >= self.timing.stream_min_lifetime {
-            self.cuts = 0;
-            self.state = SchedulerState::Watch;
+            self.ended(lived);
             false
         } else {
             self.suspect = true;

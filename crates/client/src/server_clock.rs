@@ -50,12 +50,8 @@ impl ServerClock {
 
     /// The latest time that the cluster clock can show at `now`.
     pub(crate) fn at(self, now: MonoMs) -> UnixMs {
-        UnixMs(
-            signed(now.0)
-                .saturating_add(self.latest)
-                .max(0)
-                .unsigned_abs(),
-        )
+        let latest = signed(now.0).saturating_add(self.latest);
+        UnixMs(latest.max(0).unsigned_abs())
     }
 }
 

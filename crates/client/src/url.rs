@@ -1,6 +1,5 @@
 //! URLs of endpoints.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use http::Uri;
@@ -98,12 +97,6 @@ impl Url {
             Host::Name(name) => name.eq_ignore_ascii_case("localhost"),
             Host::Address(ip) => ip.is_loopback(),
         }
-    }
-}
-
-impl fmt::Display for Url {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.origin.fmt(f)
     }
 }
 

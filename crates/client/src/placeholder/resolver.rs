@@ -149,16 +149,12 @@ impl<'a> Resolver<'a> {
         place: RequestPart<'_>,
     ) -> Result<ResolvedValue, ResolveError> {
         let key = form.key();
-        let unresolved = || ResolveError::Unresolved {
-            key: key.to_owned(),
-        };
+        let unresolved = || ResolveError::Unresolved { key: key.into() };
         let value = match self.placeholders.match_bindings(key, &self.destination) {
             None => Secret::from(self.placeholders.plain(form).ok_or_else(unresolved)?),
             Some(BindingMatch::Bound { body }) if body || place != RequestPart::Body => {
                 if !self.placeholders.belongs(key, place) {
-                    return Err(ResolveError::WrongPlace {
-                        key: key.to_owned(),
-                    });
+                    return Err(ResolveError::WrongPlace { key: key.into() });
                 }
                 let now = self.now.ok_or_else(unresolved)?;
                 let secret = self.placeholders.secret(form, now);
@@ -168,9 +164,7 @@ impl<'a> Resolver<'a> {
                 secret.clone()
             }
             Some(BindingMatch::Bound { .. } | BindingMatch::NotBound) => {
-                return Err(ResolveError::WrongEndpoint {
-                    key: key.to_owned(),
-                });
+                return Err(ResolveError::WrongEndpoint { key: key.into() });
             }
         };
         let is_line = !value

@@ -93,10 +93,7 @@ impl Resolver<'_> {
         if word.eq_ignore_ascii_case(b"basic")
             && let Some(credentials) = self.basic(name, rest)?
         {
-            let mut out = word.to_vec();
-            out.push(b' ');
-            out.extend_from_slice(&credentials);
-            return clean(out).map(Some);
+            return clean([word, b" ", &credentials].concat()).map(Some);
         }
         if !has_marker(value) {
             return Ok(None);
@@ -107,14 +104,8 @@ impl Resolver<'_> {
         let resolved = self
             .whole(rest, RequestPart::Header(name))?
             .ok_or(ResolveError::Misplaced)?;
-        let mut out = Vec::with_capacity(value.len());
-        if !word.is_empty() {
-            out.extend_from_slice(word);
-            out.push(b' ');
-        }
-        out.extend_from_slice(lead);
-        out.extend_from_slice(resolved.bytes());
-        clean(out).map(Some)
+        let space: &[u8] = if word.is_empty() { b"" } else { b" " };
+        clean([word, space, lead, resolved.bytes()].concat()).map(Some)
     }
 
     /// Checks a header name, or another part of the head that is never rewritten.
