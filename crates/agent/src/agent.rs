@@ -123,13 +123,11 @@ impl Agent {
                 }
             }
         };
-        match timeout(bound, waiting).await {
-            Ok(()) => Ok(()),
-            Err(_) => Err(Error::NotReady {
-                waited: bound,
-                cause,
-            }),
-        }
+        let waited = timeout(bound, waiting).await;
+        waited.map_err(|_| Error::NotReady {
+            waited: bound,
+            cause,
+        })
     }
 
     /// Accepts no new requests and waits up to `grace` for the running ones. Returns whether all of

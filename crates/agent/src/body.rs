@@ -5,11 +5,14 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use http::Response;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
+
+use crate::strip;
 
 pub(crate) use evermint_client::BoxError;
 
@@ -25,11 +28,6 @@ pub(crate) fn full(content: impl Into<Bytes>) -> Body {
         .boxed_unsync()
 }
 
-/// Streams a request body without buffering it.
-pub(crate) fn streamed(body: Incoming) -> Body {
-    body.map_err(BoxError::from).boxed_unsync()
-}
-
 /// Why a body could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
@@ -40,9 +38,6 @@ pub(crate) enum BodyError {
 }
 
 /// Reads a whole body of at most `max` bytes, without trailers.
-///
-/// # Errors
-/// [`BodyError`].
 pub(crate) async fn read(mut body: Incoming, max: usize) -> Result<Bytes, BodyError> {
     let hint = body.size_hint();
     if hint.lower() > max as u64 {
@@ -79,7 +74,7 @@ impl OutgoingBody {
         let known = body.size_hint().exact().filter(|n| *n <= max as u64);
         Ok(match known {
             Some(_) => Self::Again(read(body, max).await?),
-            None => Self::Once(Some(streamed(body))),
+            None => Self::Once(Some(body.map_err(BoxError::from).boxed_unsync())),
         })
     }
 
@@ -94,10 +89,7 @@ impl OutgoingBody {
 
     /// Whether [`Self::take`] returns a body.
     pub(crate) fn is_left(&self) -> bool {
-        match self {
-            Self::Again(_) => true,
-            Self::Once(body) => body.is_some(),
-        }
+        !matches!(self, Self::Once(None))
     }
 }
 
@@ -120,14 +112,25 @@ pub(crate) enum ResponseTimeout {
 }
 
 impl<K> TimedBody<K> {
-    pub(crate) fn new(body: Incoming, idle: Duration, deadline: Instant, kept: K) -> Self {
-        Self {
+    /// An upstream's response for the caller, without hop-by-hop headers.
+    pub(crate) fn response(
+        answer: Response<Incoming>,
+        idle: Duration,
+        deadline: Instant,
+        kept: K,
+    ) -> Response<Self> {
+        let (head, body) = answer.into_parts();
+        let mut response = Response::new(Self {
             body,
             idle,
             silence: None,
             end: Box::pin(sleep_until(deadline)),
             _kept: kept,
-        }
+        });
+        *response.status_mut() = head.status;
+        *response.headers_mut() = head.headers;
+        strip::hop_by_hop(response.headers_mut());
+        response
     }
 }
 

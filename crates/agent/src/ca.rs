@@ -50,7 +50,7 @@ pub(crate) struct Ca {
     issuer: Issuer<'static, KeyPair>,
     certificate: CertificateDer<'static>,
     leaves: Mutex<HashMap<String, (SystemTime, Arc<CertifiedKey>)>>,
-    dir: PathBuf,
+    pub(crate) dir: PathBuf,
 }
 
 impl Ca {
@@ -85,11 +85,7 @@ impl Ca {
             leaves: Mutex::default(),
             dir: dir.to_owned(),
         };
-        let own = to_pem(&ca.certificate);
-        let added: String = [own]
-            .into_iter()
-            .chain(upstreams.iter().map(to_pem))
-            .collect();
+        let added = to_pem(&ca.certificate) + &String::from_iter(upstreams.iter().map(to_pem));
         let system = rustls_native_certs::load_native_certs().certs;
         let bundle: String = system.iter().map(to_pem).chain([added.clone()]).collect();
         for (path, content) in [(ca.certificate_file(), added), (ca.bundle_file(), bundle)] {
@@ -97,10 +93,6 @@ impl Ca {
             written.map_err(|e| state(&path, &e))?;
         }
         Ok(ca)
-    }
-
-    pub(crate) fn dir(&self) -> &Path {
-        &self.dir
     }
 
     /// The file with the CA certificates that the system does not trust.

@@ -60,13 +60,10 @@ impl RoutableCall {
             (&Method::GET, "models") => Some(Self::Models),
             (&Method::POST, "messages") => Some(Self::Messages { streamed: None }),
             (&Method::POST, "messages/count_tokens") => Some(Self::CountTokens),
-            (&Method::POST, rest) => {
-                let openai = OPENAI.iter().find(|(tail, _)| *tail == rest);
-                match openai {
-                    Some((tail, _)) => Some(Self::OpenAi(tail)),
-                    None => google(version, rest),
-                }
-            }
+            (&Method::POST, rest) => match OPENAI.iter().find(|(tail, _)| *tail == rest) {
+                Some((tail, _)) => Some(Self::OpenAi(tail)),
+                None => google(version, rest),
+            },
             _ => None,
         }
     }
@@ -104,15 +101,9 @@ impl Dialect {
                 Self::Anthropic
             }
             Some(RoutableCall::Generate { .. } | RoutableCall::Messages { .. }) => Self::Google,
-            Some(RoutableCall::Models) | None => {
-                if headers.contains_key("anthropic-version") {
-                    Self::Anthropic
-                } else if headers.contains_key("x-goog-api-key") {
-                    Self::Google
-                } else {
-                    Self::OpenAi
-                }
-            }
+            _ if headers.contains_key("anthropic-version") => Self::Anthropic,
+            _ if headers.contains_key("x-goog-api-key") => Self::Google,
+            Some(RoutableCall::Models) | None => Self::OpenAi,
         }
     }
 }
@@ -146,11 +137,8 @@ fn google(version: &str, rest: &str) -> Option<RoutableCall> {
     let anthropic = before.ends_with("publishers/anthropic/");
     Some(match action {
         "rawPredict" if anthropic && model == "count-tokens" => RoutableCall::CountTokens,
-        "rawPredict" if anthropic => RoutableCall::Messages {
-            streamed: Some(false),
-        },
-        "streamRawPredict" if anthropic => RoutableCall::Messages {
-            streamed: Some(true),
+        "rawPredict" | "streamRawPredict" if anthropic => RoutableCall::Messages {
+            streamed: Some(action == "streamRawPredict"),
         },
         _ => RoutableCall::Generate {
             version: version.to_owned(),

@@ -76,9 +76,6 @@ impl Destinations {
     }
 
     /// Connects to `endpoint`, at the first of its addresses that answers within `time`.
-    ///
-    /// # Errors
-    /// [`NoConnection`].
     pub(crate) async fn connect(
         &self,
         endpoint: &ProxyTarget,
@@ -104,9 +101,6 @@ impl Destinations {
 
     /// Opens a tunnel to `endpoint`, through the proxy of its host if there is one. Addresses are then checked as far as
     /// they are known here: the proxy looks the name up again.
-    ///
-    /// # Errors
-    /// [`NoConnection`].
     pub(crate) async fn tunnel(
         &self,
         endpoint: &ProxyTarget,
@@ -116,22 +110,15 @@ impl Destinations {
             return self.connect(endpoint, time).await;
         };
         let found = timeout(LOOKUP, lookup_host((endpoint.host.as_str(), endpoint.port))).await;
-        let found: Vec<SocketAddr> = found
-            .ok()
-            .and_then(Result::ok)
-            .into_iter()
-            .flatten()
-            .collect();
-        let mut checked = found
-            .into_iter()
-            .map(|address| self.check(endpoint, address));
+        let found = found.into_iter().flatten().flatten();
+        let mut checked = found.map(|address| self.check(endpoint, address));
         if let Some(Err(refused)) = checked.next()
             && !checked.any(|check| check.is_ok())
         {
             return Err(refused);
         }
         let other = |error: String| NoConnection::Unreachable(io::Error::other(error));
-        let uri = format!("https://{}", endpoint.authority()).parse();
+        let uri = format!("https://{endpoint}").parse();
         let uri = uri.map_err(|e: http::uri::InvalidUri| other(e.to_string()))?;
         let opening = through(proxy.clone(), HttpConnector::new(), uri);
         match timeout(time, opening).await {

@@ -84,7 +84,12 @@ impl EchoDetector {
         }
         Ok(response.map(|body| match self.secrets.is_empty() {
             true => body.boxed_unsync(),
-            false => WatchedBody::new(body, self).boxed_unsync(),
+            false => WatchedBody {
+                body,
+                detector: self,
+                trailers: None,
+            }
+            .boxed_unsync(),
         }))
     }
 
@@ -167,16 +172,6 @@ struct WatchedBody<B> {
     detector: EchoDetector,
     /// Trailers that arrived before the program got all data.
     trailers: Option<Frame<Bytes>>,
-}
-
-impl<B> WatchedBody<B> {
-    fn new(body: B, detector: EchoDetector) -> Self {
-        Self {
-            body,
-            detector,
-            trailers: None,
-        }
-    }
 }
 
 impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBody<B> {

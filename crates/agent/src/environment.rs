@@ -120,7 +120,7 @@ impl Agent {
             }
         }
         if local.serves(Cloud::Aws).is_some() {
-            let path = self.server.state.ca.dir().join("aws-key");
+            let path = self.server.state.ca.dir.join("aws-key");
             let written = TokenFile::new(&path).replace(&Secret::from(local.aws_key.as_str()));
             written.map_err(|e| Error::State {
                 path: path.clone(),

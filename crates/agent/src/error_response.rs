@@ -61,6 +61,16 @@ impl ErrorResponse {
 
     fn body(&self, dialect: Dialect) -> Value {
         let message = &self.message;
+        let (anthropic_type, google_status) = match self.status.as_u16() {
+            400 | 415 => ("invalid_request_error", "INVALID_ARGUMENT"),
+            401 => ("authentication_error", "UNAUTHENTICATED"),
+            403 => ("permission_error", "PERMISSION_DENIED"),
+            404 => ("not_found_error", "NOT_FOUND"),
+            413 => ("request_too_large", "INVALID_ARGUMENT"),
+            503 => ("overloaded_error", "UNAVAILABLE"),
+            504 => ("timeout_error", "DEADLINE_EXCEEDED"),
+            _ => ("api_error", "INTERNAL"),
+        };
         match dialect {
             Dialect::OpenAi => json!({"error": {
                 "message": message,
@@ -70,46 +80,19 @@ impl ErrorResponse {
             }}),
             Dialect::Anthropic => json!({
                 "type": "error",
-                "error": {"type": self.anthropic(), "message": message},
+                "error": {"type": anthropic_type, "message": message},
                 "request_id": null,
             }),
             Dialect::Google => json!({"error": {
                 "code": self.status.as_u16(),
                 "message": message,
-                "status": self.google(),
+                "status": google_status,
                 "details": [{
                     "@type": "type.googleapis.com/google.rpc.ErrorInfo",
                     "reason": self.reason,
                     "domain": "evermint",
                 }],
             }}),
-        }
-    }
-
-    /// The error type of Anthropic's API.
-    fn anthropic(&self) -> &'static str {
-        match self.status.as_u16() {
-            400 | 415 => "invalid_request_error",
-            401 => "authentication_error",
-            403 => "permission_error",
-            404 => "not_found_error",
-            413 => "request_too_large",
-            503 => "overloaded_error",
-            504 => "timeout_error",
-            _ => "api_error",
-        }
-    }
-
-    /// The status of Google's API.
-    fn google(&self) -> &'static str {
-        match self.status.as_u16() {
-            400 | 413 | 415 => "INVALID_ARGUMENT",
-            401 => "UNAUTHENTICATED",
-            403 => "PERMISSION_DENIED",
-            404 => "NOT_FOUND",
-            503 => "UNAVAILABLE",
-            504 => "DEADLINE_EXCEEDED",
-            _ => "INTERNAL",
         }
     }
 }

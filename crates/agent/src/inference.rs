@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_client::{Auth, Route};
 use evermint_metrics::Counted;
-use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, EXPECT};
+use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, SET_COOKIE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
@@ -128,21 +128,14 @@ impl InferenceCall<'_> {
         body: Incoming,
         in_flight: Counted,
     ) -> Result<Response<Body>, ErrorResponse> {
-        let AgentState {
-            client,
-            upstream,
-            limits,
-            rejected_tokens,
-            metrics,
-            spans,
-            ..
-        } = &**self.state;
-        let mut span = CallSpan::begin(spans.as_ref(), &self.head.method, &self.head.headers);
+        let state = self.state;
+        let (client, limits, metrics) = (&state.client, &state.limits, &state.metrics);
+        let mut span = CallSpan::begin(state.spans.as_ref(), &self.head.method, &self.head.headers);
         let began = Instant::now();
         let deadline = {
             let snapshot = client.snapshot();
             let route = route::choose(&snapshot, self.named, self.call)?;
-            began + route::timeout(route, limits.call)
+            began + route.timeout().unwrap_or(limits.call)
         };
         let mut content = timeout_at(deadline, self.content(body))
             .await
@@ -156,23 +149,20 @@ impl InferenceCall<'_> {
             let echoes = EchoDetector::new(self.state, &mut request, secrets(route));
             span.add_to(request.headers_mut());
             span.sent(request.uri(), Some((route.provider(), route.token())));
-            let answer = upstream.call(request, deadline).await;
+            let answer = state.upstream.call(request, deadline).await;
             span.answered(answer.as_ref().ok());
             match answer {
                 Ok(answer) if rejects_token(answer.status(), answer.headers()) => {
                     metrics.unauthorized.inc();
                     let now = RejectedToken::of(route);
                     let again = refused.replace(now.clone()).is_none() && content.is_left();
-                    let newer = rejected_tokens.newer(client, &now, again, deadline).await;
-                    if !(newer && again) {
-                        return Err(ErrorResponse::temporary(
-                            "token-refused",
-                            format!(
-                                "the upstream of route {:?} rejected the token of provider {:?}",
-                                route.name(),
-                                route.provider()
-                            ),
-                        ));
+                    let newer = state.rejected_tokens.newer(client, &now, again, deadline);
+                    if !(newer.await && again) {
+                        let (route, provider) = (route.name(), route.provider());
+                        let text = format!(
+                            "the upstream of route {route:?} rejected the token of provider {provider:?}"
+                        );
+                        return Err(ErrorResponse::temporary("token-refused", text));
                     }
                     metrics.retried.inc();
                 }
@@ -185,7 +175,10 @@ impl InferenceCall<'_> {
                     );
                     metrics.answered.inc();
                     let running = (in_flight, span);
-                    return echoes.watch(forwarded(answer, limits.idle, deadline, running));
+                    let mut answer = TimedBody::response(answer, limits.idle, deadline, running);
+                    // Cookies belong to the route's credential.
+                    answer.headers_mut().remove(SET_COOKIE);
+                    return echoes.watch(answer);
                 }
                 // The request was not sent, so a retry cannot repeat an action.
                 Err(UpstreamFailure::Unreachable(_)) if !unreachable && content.is_left() => {
@@ -296,14 +289,9 @@ fn add(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
 fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri, ErrorResponse> {
     let token = route.token();
     token.usable().map_err(|why| {
-        ErrorResponse::temporary(
-            "no-token",
-            format!(
-                "provider {:?} of route {:?} has no valid token: {why}",
-                route.provider(),
-                route.name()
-            ),
-        )
+        let (route, provider) = (route.name(), route.provider());
+        let text = format!("provider {provider:?} of route {route:?} has no valid token: {why}");
+        ErrorResponse::temporary("no-token", text)
     })?;
     let value = token.value().and_then(|secret| secret.expose_str());
     let value = value.ok_or_else(|| unusable(route, "its credential has no single text value"))?;
@@ -314,17 +302,12 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
         )
     };
     let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
+    let named = |name: &str| name.parse().map_err(|_| unfit());
     let (name, text) = match route.auth() {
         Auth::Unspecified => (AUTHORIZATION, format!("Bearer {value}")),
         Auth::Bearer { header } if header.is_empty() => (AUTHORIZATION, format!("Bearer {value}")),
-        Auth::Bearer { header } => (
-            header.parse().map_err(|_| unfit())?,
-            format!("Bearer {value}"),
-        ),
-        Auth::Header { name, prefix } => (
-            name.parse().map_err(|_| unfit())?,
-            format!("{prefix}{value}"),
-        ),
+        Auth::Bearer { header } => (named(header)?, format!("Bearer {value}")),
+        Auth::Header { name, prefix } => (named(name)?, format!("{prefix}{value}")),
         Auth::Basic { user } if user.is_empty() => (AUTHORIZATION, basic(value)),
         Auth::Basic { user } => (AUTHORIZATION, basic(&format!("{user}:{value}"))),
         Auth::Query { param } => {
@@ -352,21 +335,6 @@ fn secrets(route: Route<'_>) -> Vec<SentSecret> {
     let token = route.token();
     let value = token.value().cloned();
     Vec::from_iter(value.map(|value| (token.key().to_owned(), value)))
-}
-
-/// The upstream's response for the caller.
-fn forwarded(
-    answer: Response<Incoming>,
-    idle: std::time::Duration,
-    deadline: Instant,
-    running: (Counted, CallSpan),
-) -> Response<TimedBody<(Counted, CallSpan)>> {
-    let (mut head, body) = answer.into_parts();
-    strip::answer(&mut head.headers);
-    let mut response = Response::new(TimedBody::new(body, idle, deadline, running));
-    *response.status_mut() = head.status;
-    *response.headers_mut() = head.headers;
-    response
 }
 
 fn failed(route: Route<'_>, failure: &UpstreamFailure) -> ErrorResponse {

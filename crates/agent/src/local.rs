@@ -1,7 +1,5 @@
 //! The loopback listener: health, readiness, metrics and metadata endpoints.
 
-use aws_lc_rs::rand::{SecureRandom, SystemRandom};
-use evermint_client::Snapshot;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 
 use crate::body::Body;
@@ -39,7 +37,11 @@ impl LocalEndpoints {
         let path = request.uri().path();
         match path {
             "/healthz" => return text(StatusCode::OK, "ok\n"),
-            "/readyz" => return ready(&snapshot),
+            "/readyz" if snapshot.is_ready() => return text(StatusCode::OK, "ready\n"),
+            "/readyz" => {
+                let problem = "no gateway has sent a bundle yet\n";
+                return text(StatusCode::SERVICE_UNAVAILABLE, problem);
+            }
             "/metrics" if self.metrics => {
                 let rendered = evermint_metrics::render(state.metrics.collectors())
                     + &state.client.prometheus();
@@ -116,22 +118,9 @@ pub(crate) fn same(shown: Option<&str>, key: &str) -> Result<(), MetadataProblem
         .map_err(|_| MetadataProblem::Unauthorized)
 }
 
-fn ready(snapshot: &Snapshot) -> Response<Body> {
-    if snapshot.is_ready() {
-        text(StatusCode::OK, "ready\n")
-    } else {
-        text(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "no gateway has sent a bundle yet\n",
-        )
-    }
-}
-
 /// 128 random bits in hex.
 fn key() -> String {
     let mut bytes = [0; 16];
-    SystemRandom::new()
-        .fill(&mut bytes)
-        .expect("the system has random numbers");
+    aws_lc_rs::rand::fill(&mut bytes).expect("the system has random numbers");
     hex::encode(bytes)
 }

@@ -51,7 +51,9 @@ impl OriginalBody {
             .get(CONTENT_TYPE)
             .and_then(|v| Kind::of(v.to_str().ok()?));
         let is_plain = !head.headers().contains_key(CONTENT_ENCODING);
-        let rewrites = resolver(snapshot, endpoint, &target(head))?.rewrites_body();
+        let rewrites = snapshot
+            .resolver(&endpoint.host, endpoint.port, target(head).as_str())?
+            .rewrites_body();
         let read = match kind.filter(|_| rewrites && is_plain) {
             Some(kind) => body::read(body, limits.body_max)
                 .await
@@ -77,15 +79,6 @@ fn target(head: &Request<()>) -> PathAndQuery {
     target.unwrap_or_else(|| PathAndQuery::from_static("/"))
 }
 
-fn resolver<'a>(
-    snapshot: &'a Snapshot,
-    endpoint: &ProxyTarget,
-    target: &PathAndQuery,
-) -> Result<Resolver<'a>, ErrorResponse> {
-    let resolver = snapshot.resolver(&endpoint.host, endpoint.port, target.as_str());
-    resolver.map_err(error_response)
-}
-
 /// Resolves every placeholder of a request to `endpoint`.
 ///
 /// # Errors
@@ -97,25 +90,23 @@ pub(crate) fn resolve(
     content: &mut OriginalBody,
 ) -> Result<ResolvedRequest, ErrorResponse> {
     let target = target(&head);
-    let resolver = resolver(snapshot, endpoint, &target)?;
+    let resolver = snapshot.resolver(&endpoint.host, endpoint.port, target.as_str())?;
     let mut any = false;
     let mut uri = Uri::from(target.clone());
-    if let Some(resolved) = resolver.target(target.as_str()).map_err(error_response)? {
+    if let Some(resolved) = resolver.target(target.as_str())? {
         any = true;
         uri = Uri::try_from(resolved.expose()).map_err(|_| unfit())?;
     }
     *head.uri_mut() = uri;
     any |= headers(&resolver, head.headers_mut())?;
     let body = match content {
-        OriginalBody::Rewritten(kind, bytes) => {
-            match resolver.body(*kind, bytes).map_err(error_response)? {
-                Some(resolved) => {
-                    any = true;
-                    full(resolved.expose().to_vec())
-                }
-                None => full(bytes.clone()),
+        OriginalBody::Rewritten(kind, bytes) => match resolver.body(*kind, bytes)? {
+            Some(resolved) => {
+                any = true;
+                full(resolved.expose().to_vec())
             }
-        }
+            None => full(bytes.clone()),
+        },
         OriginalBody::Raw(outgoing) => outgoing.take().unwrap_or_else(body::empty),
     };
     Ok(ResolvedRequest {
@@ -129,13 +120,11 @@ pub(crate) fn resolve(
 fn headers(resolver: &Resolver<'_>, headers: &mut HeaderMap) -> Result<bool, ErrorResponse> {
     let mut any = false;
     for name in headers.keys() {
-        resolver
-            .verbatim(name.as_str().as_bytes())
-            .map_err(error_response)?;
+        resolver.verbatim(name.as_str().as_bytes())?;
     }
     for (name, value) in headers.iter_mut() {
         let resolved = resolver.header(name.as_str(), value.as_bytes());
-        if let Some(resolved) = resolved.map_err(error_response)? {
+        if let Some(resolved) = resolved? {
             any = true;
             *value = HeaderValue::from_bytes(resolved.expose()).map_err(|_| unfit())?;
             value.set_sensitive(true);
@@ -144,9 +133,12 @@ fn headers(resolver: &Resolver<'_>, headers: &mut HeaderMap) -> Result<bool, Err
     Ok(any)
 }
 
-fn error_response(error: ResolveError) -> ErrorResponse {
-    let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    ErrorResponse::new(status, error.reason(), error.to_string())
+impl From<ResolveError> for ErrorResponse {
+    fn from(error: ResolveError) -> Self {
+        let status =
+            StatusCode::from_u16(error.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self::new(status, error.reason(), error.to_string())
+    }
 }
 
 fn unfit() -> ErrorResponse {

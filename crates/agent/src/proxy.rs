@@ -8,6 +8,7 @@
 //! | `CONNECT` | any other | forwarded as a tunnel, or rejected, depending on the settings |
 //! | `http://…` | any other | forwarded if it contains no placeholder, or rejected, depending on the settings |
 
+use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -38,6 +39,8 @@ use crate::state::AgentState;
 use crate::upstream::UpstreamFailure;
 use crate::{inference, strip, upstream};
 
+const UNREACHABLE: (StatusCode, &str) = (StatusCode::BAD_GATEWAY, "upstream-unreachable");
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ProxyTarget {
     /// A host name in lower case, or an IP address without brackets.
@@ -65,12 +68,13 @@ impl ProxyTarget {
             Err(_) => self.host == "localhost",
         }
     }
+}
 
-    pub(crate) fn authority(&self) -> String {
-        if self.host.contains(':') {
-            format!("[{}]:{}", self.host, self.port)
-        } else {
-            format!("{}:{}", self.host, self.port)
+impl fmt::Display for ProxyTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.host.contains(':') {
+            true => write!(f, "[{}]:{}", self.host, self.port),
+            false => write!(f, "{}:{}", self.host, self.port),
         }
     }
 }
@@ -151,8 +155,7 @@ pub(crate) async fn absolute(server: &AgentServer, request: Request<Incoming>) -
                 StatusCode::FORBIDDEN,
                 "plain-text",
                 format!(
-                    "a credential is bound to {}, which is only sent with TLS: use https",
-                    endpoint.authority()
+                    "a credential is bound to {endpoint}, which is only sent with TLS: use https"
                 ),
             ));
         }
@@ -181,10 +184,7 @@ pub(crate) async fn bound(
     });
     let meant = host.and_then(|authority| ProxyTarget::of(&authority, Some(443)));
     if meant.as_ref() != Some(endpoint) {
-        return refuse(&bad(&format!(
-            "this tunnel leads only to {}",
-            endpoint.authority()
-        )));
+        return refuse(&bad(&format!("this tunnel leads only to {endpoint}")));
     }
     forward(state, endpoint, Scheme::HTTPS, None, request).await
 }
@@ -201,7 +201,7 @@ async fn forward(
     forwarded.unwrap_or_else(|error_response| {
         state.metrics.refused.inc();
         tracing::warn!(
-            { names::ENDPOINT } = endpoint.authority(),
+            { names::ENDPOINT } = endpoint.to_string(),
             { names::REASON } = error_response.reason,
             { names::CAUSE } = error_response.message,
             "proxy request failed"
@@ -272,14 +272,9 @@ async fn exchange(
         }
         state.metrics.retried.inc();
     };
-    let (mut parts, incoming) = answer.into_parts();
-    strip::hop_by_hop(&mut parts.headers);
     state.metrics.answered.inc();
-    let answer = TimedBody::new(incoming, state.limits.idle, deadline, (in_flight, span));
-    let mut response = Response::new(answer);
-    *response.status_mut() = parts.status;
-    *response.headers_mut() = parts.headers;
-    echoes.watch(response)
+    let answer = TimedBody::response(answer, state.limits.idle, deadline, (in_flight, span));
+    echoes.watch(answer)
 }
 
 /// The credential that is bound to an endpoint. `None` if there are several: any of them may have been refused.
@@ -305,7 +300,7 @@ fn outgoing(
     let path = outgoing.uri().path_and_query().cloned();
     *outgoing.uri_mut() = Uri::builder()
         .scheme(scheme.clone())
-        .authority(endpoint.authority())
+        .authority(endpoint.to_string())
         .path_and_query(path.unwrap_or_else(|| PathAndQuery::from_static("/")))
         .build()
         .map_err(|_| bad("the URL is invalid"))?;
@@ -315,38 +310,24 @@ fn outgoing(
 }
 
 fn failed(endpoint: &ProxyTarget, failure: &UpstreamFailure) -> ErrorResponse {
-    match failure {
-        UpstreamFailure::ResponseTimeout => ErrorResponse::new(
-            StatusCode::GATEWAY_TIMEOUT,
-            "upstream-late",
-            format!("{}: {failure}", endpoint.authority()),
-        ),
-        UpstreamFailure::Unreachable(_) | UpstreamFailure::Broken(_) => {
-            unreachable(endpoint, &failure.to_string())
-        }
-    }
+    let (status, reason) = match failure {
+        UpstreamFailure::ResponseTimeout => (StatusCode::GATEWAY_TIMEOUT, "upstream-late"),
+        UpstreamFailure::Unreachable(_) | UpstreamFailure::Broken(_) => UNREACHABLE,
+    };
+    ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
 }
 
 fn unconnected(endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
-    match error {
-        NoConnection::Unreachable(cause) => unreachable(endpoint, &cause.to_string()),
-        NoConnection::Local(_) | NoConnection::Own => {
-            let text = format!("{}: {error}", endpoint.authority());
-            ErrorResponse::new(StatusCode::FORBIDDEN, "local-address", text)
-        }
-    }
-}
-
-fn unreachable(endpoint: &ProxyTarget, cause: &str) -> ErrorResponse {
-    let text = format!("{}: {cause}", endpoint.authority());
-    ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-unreachable", text)
+    let (status, reason) = match error {
+        NoConnection::Unreachable(_) => UNREACHABLE,
+        NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
+    };
+    ErrorResponse::new(status, reason, format!("{endpoint}: {error}"))
 }
 
 fn unbound(endpoint: &ProxyTarget) -> ErrorResponse {
-    let text = format!(
-        "no credential is bound to {}, and the settings forbid other destinations",
-        endpoint.authority()
-    );
+    let text =
+        format!("no credential is bound to {endpoint}, and the settings forbid other destinations");
     ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text)
 }
 

@@ -1,7 +1,7 @@
 //! Tokens that an upstream rejected: reports each one once and waits for its replacement.
 
 use std::collections::HashMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use evermint_client::{Client, Credential, Report, Route, Token};
@@ -134,7 +134,8 @@ impl RejectedTokens {
     /// expected soon.
     async fn report(&self, client: &Client, token: &RejectedToken, deadline: Instant) -> bool {
         let credential = (token.provider.clone(), token.key.clone());
-        let known = self.known(&credential);
+        let known = self.reported().get(&credential).copied();
+        let known = known.unwrap_or_default();
         if known.generation >= token.generation {
             return known.replacement_expected;
         }
@@ -142,7 +143,7 @@ impl RejectedTokens {
             generation: token.generation,
             replacement_expected: true,
         };
-        self.note(&credential, report);
+        self.reported().insert(credential.clone(), report);
         self.reports.inc();
         tracing::warn!(
             { names::PROVIDER } = token.provider,
@@ -155,28 +156,19 @@ impl RejectedTokens {
             Ok(Ok(Report::Due | Report::Superseded)) => {}
             Ok(Ok(Report::NotYet { .. } | Report::Stuck)) => {
                 report.replacement_expected = false;
-                self.note(&credential, report);
+                self.reported().insert(credential, report);
             }
             // The next call reports it again. A new token may arrive anyway.
-            Ok(Err(_)) | Err(_) => self.note(&credential, known),
+            Ok(Err(_)) | Err(_) => {
+                self.reported().insert(credential, known);
+            }
         }
         report.replacement_expected
     }
 
-    fn known(&self, credential: &(String, String)) -> Reported {
-        let reported_tokens = self
-            .reported_tokens
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        reported_tokens.get(credential).copied().unwrap_or_default()
-    }
-
-    fn note(&self, credential: &(String, String), what: Reported) {
-        let mut reported_tokens = self
-            .reported_tokens
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        reported_tokens.insert(credential.clone(), what);
+    fn reported(&self) -> MutexGuard<'_, HashMap<(String, String), Reported>> {
+        let reported = self.reported_tokens.lock();
+        reported.unwrap_or_else(PoisonError::into_inner)
     }
 }
 

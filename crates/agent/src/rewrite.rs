@@ -116,15 +116,13 @@ fn streaming(action: &str, streamed: bool) -> String {
 }
 
 /// Version and path of a call in its vendor's own API.
-fn own(call: &RoutableCall, model: &str) -> (String, String) {
+fn own<'a>(call: &'a RoutableCall, model: &str) -> (&'a str, String) {
     match call {
-        RoutableCall::OpenAi(tail) => ("v1".to_owned(), (*tail).to_owned()),
-        RoutableCall::Messages { .. } => ("v1".to_owned(), "messages".to_owned()),
-        RoutableCall::CountTokens => ("v1".to_owned(), "messages/count_tokens".to_owned()),
-        RoutableCall::Generate { version, action } => {
-            (version.clone(), format!("models/{model}:{action}"))
-        }
-        RoutableCall::Models => ("v1".to_owned(), "models".to_owned()),
+        RoutableCall::OpenAi(tail) => ("v1", (*tail).to_owned()),
+        RoutableCall::Messages { .. } => ("v1", "messages".to_owned()),
+        RoutableCall::CountTokens => ("v1", "messages/count_tokens".to_owned()),
+        RoutableCall::Generate { version, action } => (version, format!("models/{model}:{action}")),
+        RoutableCall::Models => ("v1", "models".to_owned()),
     }
 }
 

@@ -4,8 +4,6 @@
 //! 2. Otherwise the first route with the call's protocol: `inference.local` first, then by name. A
 //!    route without protocols accepts all.
 
-use std::time::Duration;
-
 use evermint_client::{Route, Snapshot};
 use http::{HeaderName, StatusCode};
 
@@ -17,6 +15,9 @@ pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route"
 
 /// The route that is preferred.
 const FIRST: &str = "inference.local";
+/// The remedy for a missing route.
+const REMEDY: &str =
+    "set one with `evermint inference set`, and attach its provider with `evermint sandbox attach`";
 
 /// Splits `/route/NAME/rest` into the name and `/rest`.
 pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
@@ -46,41 +47,23 @@ pub(crate) fn choose<'a>(
         ));
     }
     let protocol = call.protocol();
-    let speaks = |route: &Route<'_>| speaks(route.protocols(), protocol);
+    let speaks = |route: &Route<'_>| {
+        route.protocols().is_empty() || route.protocols().iter().any(|p| p == protocol)
+    };
     if let Some(name) = named {
-        let route = snapshot.route(name).ok_or_else(|| {
-            ErrorResponse::new(
-                StatusCode::NOT_FOUND,
-                "no-route",
-                format!(
-                    "this sandbox has no route {name:?}; set one with `evermint inference set`, and attach its provider with `evermint sandbox attach`"
-                ),
-            )
-        })?;
-        return if speaks(&route) {
-            Ok(route)
-        } else {
-            Err(ErrorResponse::new(
-                StatusCode::NOT_FOUND,
-                "no-route",
-                format!("route {name:?} does not support {protocol}"),
-            ))
+        let text = match snapshot.route(name) {
+            Some(route) if speaks(&route) => return Ok(route),
+            Some(_) => format!("route {name:?} does not support {protocol}"),
+            None => format!("this sandbox has no route {name:?}; {REMEDY}"),
         };
+        return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no-route", text));
     }
-    let mut routes: Vec<_> = snapshot.routes().filter(speaks).collect();
-    routes.sort_by_key(|route| route.name() != FIRST);
-    routes.first().copied().ok_or_else(|| {
-        ErrorResponse::temporary(
-            "no-route",
-            format!(
-                "no route of this sandbox supports {protocol}; set one with `evermint inference set`, and attach its provider with `evermint sandbox attach`"
-            ),
-        )
+    let routes = snapshot.routes().filter(speaks);
+    let route = routes.min_by_key(|route| route.name() != FIRST);
+    route.ok_or_else(|| {
+        let text = format!("no route of this sandbox supports {protocol}; {REMEDY}");
+        ErrorResponse::temporary("no-route", text)
     })
-}
-
-fn speaks(protocols: &[String], protocol: &str) -> bool {
-    protocols.is_empty() || protocols.iter().any(|p| p == protocol)
 }
 
 pub(crate) fn target<'a>(route: Route<'a>) -> RouteTarget<'a> {
@@ -90,9 +73,4 @@ pub(crate) fn target<'a>(route: Route<'a>) -> RouteTarget<'a> {
         model_in_path: route.model_in_path(),
         path_override: route.request_path_override(),
     }
-}
-
-/// The time limit of a call.
-pub(crate) fn timeout(route: Route<'_>, default: Duration) -> Duration {
-    route.timeout().unwrap_or(default)
 }

@@ -1,6 +1,6 @@
 //! Removes credentials of the caller and hop-by-hop headers from forwarded messages.
 
-use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, SET_COOKIE, TE};
+use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, TE};
 use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 
@@ -123,12 +123,6 @@ pub(crate) fn origin(headers: &mut HeaderMap) {
             || name.as_str().starts_with("x-forwarded-")
             || name.as_str().starts_with("x-evermint-")
     });
-}
-
-/// Prepares an upstream's headers for the caller: cookies belong to the route's credential.
-pub(crate) fn answer(headers: &mut HeaderMap) {
-    hop_by_hop(headers);
-    headers.remove(SET_COOKIE);
 }
 
 fn remove(headers: &mut HeaderMap, unwanted: impl Fn(&HeaderName) -> bool) {

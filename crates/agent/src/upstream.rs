@@ -111,9 +111,6 @@ impl UpstreamClient {
     }
 
     /// Sends a request and waits for the response headers. Dropping the future cancels the call.
-    ///
-    /// # Errors
-    /// [`UpstreamFailure`].
     pub(crate) async fn call(
         &self,
         request: Request<Body>,
@@ -131,9 +128,6 @@ impl UpstreamClient {
 }
 
 /// Sends one request over a new connection.
-///
-/// # Errors
-/// [`UpstreamFailure`].
 pub(crate) async fn call_over(
     connection: TcpStream,
     mut request: Request<Body>,

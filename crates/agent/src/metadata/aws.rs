@@ -21,24 +21,17 @@ pub(crate) fn serve(
     let answered = same(request.header("authorization"), key)
         .and(provider)
         .and_then(|provider| session(&provider));
-    answered.map_or_else(
-        |problem| {
-            let (status, code) = match problem {
-                MetadataProblem::Unauthorized => (StatusCode::UNAUTHORIZED, "AccessDenied"),
-                MetadataProblem::NotReady | MetadataProblem::NoValue(..) => {
-                    (StatusCode::SERVICE_UNAVAILABLE, "Unavailable")
-                }
-                MetadataProblem::None | MetadataProblem::Several => {
-                    (StatusCode::NOT_FOUND, "NotFound")
-                }
-            };
-            json_response(
-                status,
-                &json!({"code": code, "message": problem.to_string()}),
-            )
-        },
-        |session| json_response(StatusCode::OK, &session),
-    )
+    let problem = match answered {
+        Ok(session) => return json_response(StatusCode::OK, &session),
+        Err(problem) => problem,
+    };
+    let code = match problem.status() {
+        StatusCode::UNAUTHORIZED => "AccessDenied",
+        StatusCode::NOT_FOUND => "NotFound",
+        _ => "Unavailable",
+    };
+    let body = json!({"code": code, "message": problem.to_string()});
+    json_response(problem.status(), &body)
 }
 
 fn session(provider: &ProviderCredentials<'_>) -> Result<Value, MetadataProblem> {

@@ -23,13 +23,7 @@ pub(crate) fn serve(
         .and_then(|provider| token(&provider, request));
     answered.map_or_else(
         |problem| {
-            let status = match problem {
-                MetadataProblem::Unauthorized => StatusCode::UNAUTHORIZED,
-                MetadataProblem::NotReady | MetadataProblem::NoValue(..) => {
-                    StatusCode::SERVICE_UNAVAILABLE
-                }
-                MetadataProblem::None | MetadataProblem::Several => StatusCode::NOT_FOUND,
-            };
+            let status = problem.status();
             let body = json!({"statusCode": status.as_u16(), "message": problem.to_string()});
             json_response(status, &body)
         },

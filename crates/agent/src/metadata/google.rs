@@ -22,10 +22,7 @@ const ROOT: &str = "/computeMetadata/v1";
 
 /// Whether a path belongs to the metadata server.
 pub(crate) fn is_path(path: &str) -> bool {
-    path == "/"
-        || path == "/computeMetadata"
-        || path == ROOT
-        || path.starts_with("/computeMetadata/v1/")
+    matches!(path, "/" | "/computeMetadata" | ROOT) || path.starts_with("/computeMetadata/v1/")
 }
 
 pub(crate) fn serve(
@@ -55,21 +52,10 @@ fn answer(
     if request.path == "/computeMetadata/v1/universe/universe-domain" {
         return plain("googleapis.com");
     }
-    let answered = provider.and_then(|provider| {
-        let about = MetadataServer { provider };
-        about.answer(request)
-    });
-    match answered {
+    match provider.and_then(|provider| MetadataServer { provider }.answer(request)) {
         Ok(Some(response)) => response,
         Ok(None) => text(StatusCode::NOT_FOUND, "not found\n"),
-        Err(problem) => {
-            let status = if problem.is_temporary() {
-                StatusCode::SERVICE_UNAVAILABLE
-            } else {
-                StatusCode::NOT_FOUND
-            };
-            text(status, format!("{problem}\n"))
-        }
+        Err(problem) => text(problem.status(), format!("{problem}\n")),
     }
 }
 
@@ -82,54 +68,37 @@ impl MetadataServer<'_> {
         &self,
         request: &MetadataRequest<'_>,
     ) -> Result<Option<Response<Body>>, MetadataProblem> {
-        let rest = request
-            .path
-            .strip_prefix("/computeMetadata/v1/")
-            .unwrap_or_default();
-        match rest {
-            "instance" | "instance/" => return Ok(Some(plain("service-accounts/\n"))),
-            "project" | "project/" => {
-                return Ok(Some(plain("numeric-project-id\nproject-id\n")));
-            }
-            "project/project-id" => return Ok(self.project().map(plain)),
-            // gcloud uses the metadata server only if this is a number.
-            "project/numeric-project-id" => {
-                let number = self.setting("PROJECT_NUMBER");
-                return Ok(Some(plain(number.unwrap_or_else(|| "0".to_owned()))));
-            }
-            "instance/service-accounts" | "instance/service-accounts/" => {
-                return Ok(Some(if request.parameter("recursive") == Some("true") {
-                    let account = self.account();
-                    let both = json!({"default": account, (self.email()): account});
-                    json_response(StatusCode::OK, &both)
-                } else {
-                    plain(format!("default/\n{}/\n", self.email()))
-                }));
-            }
-            _ => {}
-        }
-        let Some((account, what)) = rest
+        let rest = request.path.strip_prefix("/computeMetadata/v1/");
+        let rest = rest.unwrap_or_default();
+        let is_recursive = request.parameter("recursive") == Some("true");
+        let of_account = rest
             .strip_prefix("instance/service-accounts/")
             .and_then(|rest| rest.split_once('/'))
-        else {
-            return Ok(None);
-        };
-        if account != "default" && account != self.email() {
-            return Ok(None);
-        }
-        Ok(match what {
-            "" => Some(if request.parameter("recursive") == Some("true") {
-                json_response(StatusCode::OK, &self.account())
-            } else {
-                plain("aliases\nemail\nidentity\nscopes\ntoken\n")
-            }),
-            "aliases" => Some(plain("default\n")),
-            "email" => Some(plain(self.email())),
-            "scopes" => Some(plain(format!("{SCOPE}\n"))),
-            "token" => Some(self.token()?),
-            "identity" => self.identity()?,
-            _ => None,
-        })
+            .filter(|(account, _)| *account == "default" || *account == self.email());
+        Ok(Some(match rest {
+            "instance" | "instance/" => plain("service-accounts/\n"),
+            "project" | "project/" => plain("numeric-project-id\nproject-id\n"),
+            "project/project-id" => return Ok(self.project().map(plain)),
+            // gcloud uses the metadata server only if this is a number.
+            "project/numeric-project-id" => plain(self.setting("PROJECT_NUMBER").unwrap_or("0")),
+            "instance/service-accounts" | "instance/service-accounts/" if is_recursive => {
+                let both = json!({"default": self.account(), (self.email()): self.account()});
+                json_response(StatusCode::OK, &both)
+            }
+            "instance/service-accounts" | "instance/service-accounts/" => {
+                plain(format!("default/\n{}/\n", self.email()))
+            }
+            _ => match of_account.map(|(_, item)| item) {
+                Some("") if is_recursive => json_response(StatusCode::OK, &self.account()),
+                Some("") => plain("aliases\nemail\nidentity\nscopes\ntoken\n"),
+                Some("aliases") => plain("default\n"),
+                Some("email") => plain(self.email()),
+                Some("scopes") => plain(format!("{SCOPE}\n")),
+                Some("token") => self.token()?,
+                Some("identity") => return self.identity(),
+                _ => return Ok(None),
+            },
+        }))
     }
 
     fn account(&self) -> serde_json::Value {
@@ -159,21 +128,19 @@ impl MetadataServer<'_> {
     }
 
     fn email(&self) -> String {
-        self.setting("EMAIL")
-            .unwrap_or_else(|| format!("{}@evermint.local", self.provider.name))
+        let email = self.setting("EMAIL").map(str::to_owned);
+        email.unwrap_or_else(|| format!("{}@evermint.local", self.provider.name))
     }
 
-    fn project(&self) -> Option<String> {
+    fn project(&self) -> Option<&str> {
         self.setting("PROJECT_ID")
             .or_else(|| self.setting("PROJECT"))
     }
 
     /// A plain variable of the provider, by the end of its name.
-    fn setting(&self, end: &str) -> Option<String> {
+    fn setting(&self, end: &str) -> Option<&str> {
         let mut plain = self.provider.plain.iter();
-        plain
-            .find(|variable| variable.key.ends_with(end))
-            .map(|variable| variable.value.clone())
+        Some(&plain.find(|variable| variable.key.ends_with(end))?.value)
     }
 }
 

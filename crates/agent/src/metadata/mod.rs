@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use evermint_client::{Credential, PlainVariable, Snapshot, Token};
 use evermint_core::secret::Secret;
+use http::StatusCode;
 
 use crate::config::{Cloud, Metadata};
 
@@ -34,9 +35,12 @@ pub(crate) enum MetadataProblem {
 }
 
 impl MetadataProblem {
-    /// Whether a retry may succeed.
-    pub(crate) fn is_temporary(&self) -> bool {
-        matches!(self, Self::NotReady | Self::NoValue(..))
+    pub(crate) fn status(&self) -> StatusCode {
+        match self {
+            Self::Unauthorized => StatusCode::UNAUTHORIZED,
+            Self::NotReady | Self::NoValue(..) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::None | Self::Several => StatusCode::NOT_FOUND,
+        }
     }
 }
 
