@@ -77,9 +77,6 @@ pub fn backup(
 }
 
 /// The state in a backup. Blocks.
-///
-/// # Errors
-/// [`BackupError`].
 pub fn read_backup(mut file: impl Read, keyring: &Keyring) -> Result<State, BackupError> {
     let damaged = |problem: &str| BackupError::Damaged(problem.to_owned());
     let mut head = [0; 8];

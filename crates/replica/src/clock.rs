@@ -1,12 +1,14 @@
 //! The clocks of this process, and the cluster clock that is calculated from them.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use evermint_clock::SystemClock;
 use evermint_core::port::Clock;
 use evermint_core::time::{MonoMs, UnixMs};
 use evermint_protocol::clock::ClusterClock;
+
+use crate::mutex::lock;
 
 /// The cluster clock of this process. Clones share it.
 #[derive(Clone)]
@@ -37,20 +39,20 @@ impl Timekeeper {
     /// The cluster clock.
     pub(crate) fn now(&self) -> UnixMs {
         let boot = self.boot();
-        self.with(|cluster| cluster.read(boot))
+        lock(&self.cluster).read(boot)
     }
 
     /// Advances the cluster clock to the time stamp of a log entry. Returns how far the clock jumped ahead.
     pub(crate) fn observe(&self, stamp: UnixMs) -> Duration {
         let boot = self.boot();
-        self.with(|cluster| cluster.observe(stamp, boot))
+        lock(&self.cluster).observe(stamp, boot)
     }
 
     /// Advances the cluster clock to a time stamp that the leader has just made. Returns how far the clock
     /// jumped ahead.
     pub(crate) fn synchronize(&self, stamp: UnixMs) -> Duration {
         let boot = self.boot();
-        self.with(|cluster| cluster.synchronize(stamp, boot))
+        lock(&self.cluster).synchronize(stamp, boot)
     }
 
     /// The wall clock of this machine. The cluster clock uses those of a majority.
@@ -62,12 +64,7 @@ impl Timekeeper {
     /// recorded difference between the cluster clock and real time.
     pub(crate) fn stamp(&self, wall: UnixMs, ahead: Duration) -> UnixMs {
         let boot = self.boot();
-        self.with(|cluster| cluster.stamp(wall, ahead, boot))
-    }
-
-    fn with<T>(&self, f: impl FnOnce(&mut ClusterClock) -> T) -> T {
-        // The clock is valid after each step, so a panic elsewhere does not corrupt it.
-        f(&mut self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
+        lock(&self.cluster).stamp(wall, ahead, boot)
     }
 }
 
@@ -93,7 +90,7 @@ mod tests {
     #[test]
     fn a_machine_that_slept_knows_how_late_it_is() {
         let time = Timekeeper::new(Arc::new(Slept));
-        time.with(|cluster| cluster.observe(UnixMs(1_000_000), MonoMs(5_000)));
+        lock(&time.cluster).observe(UnixMs(1_000_000), MonoMs(5_000));
         let slept = time.now().since(UnixMs(1_000_000));
         assert!(slept > Duration::from_secs(3_590), "{slept:?}");
         let stamp = time.stamp(time.wall(), Duration::ZERO);

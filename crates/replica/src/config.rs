@@ -175,58 +175,44 @@ impl Config {
     pub fn validate(&self) -> Result<(), Error> {
         let t = &self.timing;
         let ms = Duration::from_millis;
-        let rules = [
-            (
-                "heartbeat",
-                "must be 10 ms to 10 s",
-                (ms(10)..=ms(10_000)).contains(&t.heartbeat),
-            ),
-            (
-                "election_timeout_min",
-                "must be at least twice the heartbeat",
-                t.election_timeout_min >= t.heartbeat * 2,
-            ),
-            (
-                "election_timeout_max",
-                "must be greater than election_timeout_min, and at most 60 s",
-                t.election_timeout_max > t.election_timeout_min
-                    && t.election_timeout_max <= ms(60_000),
-            ),
-            (
-                "status_interval",
-                "must be 10 ms to 10 s",
-                (ms(10)..=ms(10_000)).contains(&t.status_interval),
-            ),
-            (
-                "lost_after",
-                "must be at least six heartbeats: 600 ms, and 1.2 times the election timeout",
-                t.lost_after >= t.status_interval * 3,
-            ),
-            (
-                "propose",
-                "must be at least election_timeout_max",
-                t.propose >= t.election_timeout_max,
-            ),
-            ("snapshot", "must be at least 1 s", t.snapshot >= ms(1_000)),
-            (
-                "the lifetime of certificates",
-                "must be 1 s to 90 days",
-                match &self.tls {
-                    Some(Tls::BuiltIn(tls)) => {
-                        (ms(1_000)..=ms(90 * 24 * 3_600_000)).contains(&tls.lifetime)
-                    }
-                    Some(Tls::Files(_)) | None => true,
-                },
-            ),
-            (
-                "cache_bytes",
-                "must be at least 1 MiB",
-                self.cache_bytes >= 1024 * 1024,
-            ),
-        ];
-        if let Some((setting, problem, _)) = rules.iter().find(|(_, _, holds)| !holds) {
-            return Err(Error::Config(format!("{setting} {problem}")));
+        let require = |holds: bool, rule: &str| match holds {
+            true => Ok(()),
+            false => Err(Error::Config(rule.to_owned())),
+        };
+        let is_interval = |time| (ms(10)..=ms(10_000)).contains(&time);
+        let (min, max) = (t.election_timeout_min, t.election_timeout_max);
+        require(is_interval(t.heartbeat), "heartbeat must be 10 ms to 10 s")?;
+        require(
+            min >= t.heartbeat * 2,
+            "election_timeout_min must be at least twice the heartbeat",
+        )?;
+        require(
+            max > min && max <= ms(60_000),
+            "election_timeout_max must be greater than election_timeout_min, and at most 60 s",
+        )?;
+        require(
+            is_interval(t.status_interval),
+            "status_interval must be 10 ms to 10 s",
+        )?;
+        require(
+            t.lost_after >= t.status_interval * 3,
+            "lost_after must be at least six heartbeats: 600 ms, and 1.2 times the election timeout",
+        )?;
+        require(
+            t.propose >= max,
+            "propose must be at least election_timeout_max",
+        )?;
+        require(t.snapshot >= ms(1_000), "snapshot must be at least 1 s")?;
+        if let Some(Tls::BuiltIn(tls)) = &self.tls {
+            require(
+                (ms(1_000)..=ms(90 * 24 * 3_600_000)).contains(&tls.lifetime),
+                "the lifetime of certificates must be 1 s to 90 days",
+            )?;
         }
+        require(
+            self.cache_bytes >= 1024 * 1024,
+            "cache_bytes must be at least 1 MiB",
+        )?;
         if let Some(bootstrap) = &self.bootstrap {
             bootstrap
                 .settings

@@ -56,8 +56,8 @@ fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Disk, Error> {
     let store = Store::open(&store_path, cache, policy)?;
     let mut log = LogStore::open(&store, &guard_path, policy)?;
     let mut machine = Machine::open(&store, clock)?;
-    log.follow(machine.written());
-    machine.follow(log.synced());
+    log.follow(machine.written.clone());
+    machine.follow(log.synced.clone());
     let cut = log.extent().purged.map(|mark| mark.index);
     let applied = machine.applied().map(|id| id.index);
     if cut > applied {

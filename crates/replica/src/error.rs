@@ -99,6 +99,12 @@ impl From<evermint_tls::Error> for Error {
     }
 }
 
+impl From<evermint_seal::Error> for Error {
+    fn from(error: evermint_seal::Error) -> Self {
+        Self::Config(error.to_string())
+    }
+}
+
 impl From<StoreError> for Error {
     fn from(error: StoreError) -> Self {
         match error {

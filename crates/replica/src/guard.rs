@@ -50,11 +50,11 @@ pub(crate) struct Claims {
     pub(crate) purged: Option<Mark>,
 }
 
-type WriteCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
+type WriteReply = oneshot::Sender<io::Result<()>>;
 
 /// The guard record of one store.
 pub(crate) struct Guard {
-    queue: mpsc::Sender<(Claims, Option<WriteCallback>)>,
+    queue: mpsc::Sender<(Claims, Option<WriteReply>)>,
     failed: Arc<AtomicBool>,
 }
 
@@ -124,7 +124,6 @@ impl Guard {
     /// Writes `claims` to the file, and returns when they are durable.
     pub(crate) async fn settle(&self, claims: Claims) -> Result<(), StoreError> {
         let (done, wait) = oneshot::channel();
-        let done: WriteCallback = Box::new(move |result| drop(done.send(result)));
         // If the thread has ended, the queue drops `done`, which ends the wait.
         drop(self.queue.send((claims, Some(done))));
         wait.await
@@ -144,10 +143,10 @@ struct GuardWriter {
 }
 
 impl GuardWriter {
-    fn run(mut self, requests: &mpsc::Receiver<(Claims, Option<WriteCallback>)>) {
+    fn run(mut self, requests: &mpsc::Receiver<(Claims, Option<WriteReply>)>) {
         let mut next = Instant::now();
         while let Ok((mut newest, done)) = requests.recv() {
-            let mut waiting: Vec<WriteCallback> = done.into_iter().collect();
+            let mut waiting: Vec<WriteReply> = done.into_iter().collect();
             // Claims that nothing waits for are collected until the next write.
             while let Ok((claims, done)) = match waiting.is_empty() {
                 true => requests.recv_timeout(next.saturating_duration_since(Instant::now())),
@@ -163,7 +162,7 @@ impl GuardWriter {
                 self.failed.store(true, Ordering::Release);
             }
             for done in waiting {
-                done(result.clone().map_err(io::Error::other));
+                drop(done.send(result.clone().map_err(io::Error::other)));
             }
         }
     }

@@ -19,11 +19,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// Hands over leadership to another voter, if this replica leads. New writes wait for the next leader
 /// meanwhile.
 pub(crate) async fn run(local: &Local) {
-    let voters = || {
-        let members = local.metrics().membership_config;
-        members.membership().voter_ids().count()
-    };
-    if !local.leads() || voters() == 1 {
+    if !local.leads() || members::voters(&local.metrics().membership_config).len() == 1 {
         return;
     }
     local.batcher.close();
@@ -58,16 +54,12 @@ async fn hand_over(local: &Local) -> ReplicaId {
 fn successor(local: &Local) -> Option<ReplicaId> {
     let metrics = local.metrics();
     let lag = members::lag(&metrics);
-    let mut voters = metrics
-        .membership_config
-        .membership()
-        .voter_ids()
-        .map(ReplicaId);
+    let mut voters = members::voters(&metrics.membership_config).into_iter();
     voters.find(|id| *id != local.me.replica && lag.get(id) == Some(&Some(0)))
 }
 
 async fn ask(local: &Local, successor: ReplicaId) -> Result<(), String> {
-    let envelope = local.envelope(successor);
+    let envelope = local.peer_status.envelope(successor);
     let mut client = local.client(successor)?;
     let asked = client.take_over(wire::TakeOverRequest { envelope }).await;
     asked

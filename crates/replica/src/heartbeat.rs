@@ -122,7 +122,7 @@ pub(crate) async fn tell(local: &Local, replica: ReplicaId, address: &str) -> Re
 fn request(local: &Local, to: ReplicaId) -> wire::BeatRequest {
     let digest = local.views.digests().newest().unwrap_or_default();
     wire::BeatRequest {
-        envelope: local.envelope(to),
+        envelope: local.peer_status.envelope(to),
         session: local.session.0.to_be_bytes().to_vec().into(),
         applied: local.views.state().meta.position.0,
         draining: local.draining.load(Ordering::Relaxed),

@@ -15,7 +15,7 @@ use evermint_proto::replica::v1 as wire;
 use futures::future::join_all;
 use tonic::Code;
 
-use crate::config::{BootstrapConfig, Config};
+use crate::config::Config;
 use crate::error::Error;
 use crate::identity::{ClusterId, DiskIdentity, Member};
 use crate::local::Local;
@@ -24,9 +24,6 @@ use crate::peers::Peers;
 use crate::propose;
 use crate::raft::Peer;
 use crate::security::{Security, sign_join};
-
-/// Timeout of a `Hello` call to a peer.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay between two rounds over all peers.
 const ASK_EVERY: Duration = Duration::from_millis(300);
@@ -59,7 +56,7 @@ pub(crate) async fn find_place(
     let others: BTreeSet<&String> = config.peers.iter().filter(|p| *p != peer_address).collect();
     let mut waiting = String::new();
     loop {
-        let hellos = join_all(others.iter().map(|peer| hello(peers, peer))).await;
+        let hellos = join_all(others.iter().map(|peer| peers.hello(peer))).await;
         // Each reason to wait is logged once.
         let mut waits = Vec::new();
         for (peer, answer) in others.iter().zip(&hellos) {
@@ -116,14 +113,6 @@ fn may_found(
     others.len() + 1 >= expect && !others.into_values().any(|other| goes_first(&other))
 }
 
-async fn hello(peers: &Peers, peer: &str) -> Result<wire::HelloResponse, String> {
-    let mut client = peers.joining_client(peer)?;
-    let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(wire::HelloRequest {}));
-    let answer = asked.await.map_err(|_| "no answer in time".to_owned())?;
-    let answer = answer.map_err(|status| status.message().to_owned())?;
-    Ok(answer.into_inner())
-}
-
 /// Result of a failed join.
 enum Unjoined {
     /// A retry may succeed.
@@ -150,10 +139,7 @@ struct Joiner<'a> {
 impl Joiner<'_> {
     /// Number of replicas that start a cluster together. A replica with a join token never starts one.
     fn expect(&self) -> Option<usize> {
-        let has_ticket = match self.security {
-            Security::BuiltIn(built_in) => built_in.ticket().is_some(),
-            Security::Files(_) | Security::Plain => false,
-        };
+        let has_ticket = self.security.built_in().is_some_and(|b| b.ticket.is_some());
         self.config.expect().filter(|_| !has_ticket)
     }
 
@@ -168,7 +154,7 @@ impl Joiner<'_> {
             ..wire::JoinRequest::default()
         };
         if let Security::BuiltIn(built_in) = self.security {
-            let ticket = built_in.ticket().ok_or_else(|| {
+            let ticket = built_in.ticket.as_ref().ok_or_else(|| {
                 let needed = Refusal::JoinTokenNeeded;
                 never(format!("{peer} is in a cluster: {needed}"))
             })?;
@@ -226,11 +212,25 @@ pub(crate) async fn bootstrap_if_first(
         begun.map_err(|e| stopped(&e))?;
     }
     while !is_bootstrapped(local) {
-        if local.leads() {
-            let bootstrap = bootstrap.ok_or_else(unfinished)?;
-            propose_bootstrap(local, config, identity, peer_address, bootstrap).await?;
-        } else {
+        if !local.leads() {
             tokio::time::sleep(LOOK_EVERY).await;
+            continue;
+        }
+        let bootstrap = bootstrap.ok_or_else(unfinished)?;
+        let command = Command::Bootstrap(Bootstrap {
+            settings: bootstrap.settings.clone(),
+            data_key: bootstrap.data_key,
+            wrapped: bootstrap.wrapped.clone(),
+            installation: identity.installation,
+            peer_address: peer_address.to_owned(),
+            api_address: config.api_address.clone(),
+        });
+        match propose::propose(local, command).await?.outcome {
+            Ok(Done::Replica(FIRST_REPLICA)) | Err(Refusal::AlreadyBootstrapped) => {
+                tracing::info!("started a new cluster");
+            }
+            Ok(other) => return Err(Error::Stopped(format!("bootstrap answered {other:?}"))),
+            Err(refusal) => return Err(refusal.into()),
         }
     }
     Ok(())
@@ -238,31 +238,6 @@ pub(crate) async fn bootstrap_if_first(
 
 fn is_bootstrapped(local: &Local) -> bool {
     local.views.state().meta.settings.is_some()
-}
-
-async fn propose_bootstrap(
-    local: &Local,
-    config: &Config,
-    identity: &DiskIdentity,
-    peer_address: &str,
-    bootstrap: &BootstrapConfig,
-) -> Result<(), Error> {
-    let command = Command::Bootstrap(Bootstrap {
-        settings: bootstrap.settings.clone(),
-        data_key: bootstrap.data_key,
-        wrapped: bootstrap.wrapped.clone(),
-        installation: identity.installation,
-        peer_address: peer_address.to_owned(),
-        api_address: config.api_address.clone(),
-    });
-    match propose::propose(local, command).await?.outcome {
-        Ok(Done::Replica(FIRST_REPLICA)) | Err(Refusal::AlreadyBootstrapped) => {
-            tracing::info!("started a new cluster");
-            Ok(())
-        }
-        Ok(other) => Err(Error::Stopped(format!("bootstrap answered {other:?}"))),
-        Err(refusal) => Err(refusal.into()),
-    }
 }
 
 fn unfinished() -> Error {

@@ -1,19 +1,19 @@
 //! Runs the tasks of the leader: passes input to [`Leader`], and writes its decisions into the local log.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use evermint_core::command::{Command, ExpireTicket, Proposal};
-use evermint_core::id::{ReplicaId, RequestId, SessionId};
+use evermint_core::command::{Command, ExpireTicket};
+use evermint_core::id::{ReplicaId, SessionId};
 use evermint_core::state::State;
 use evermint_core::time::MonoMs;
 use evermint_failpoint::{Bug, Point, planted, reach};
 use evermint_protocol::leader::Leader;
 use openraft::ServerState;
 use tokio::sync::Notify;
-use uuid::Uuid;
 
 use crate::local::Local;
+use crate::mutex::lock;
 
 /// The tasks of the leader, idle on other replicas.
 pub(crate) struct LeaderTasks {
@@ -43,7 +43,7 @@ impl LeaderTasks {
 
     fn with<T>(&self, f: impl FnOnce(&mut Leader) -> T) -> T {
         // Continue after a panic in an earlier call.
-        f(&mut self.leader.lock().unwrap_or_else(PoisonError::into_inner))
+        f(&mut lock(&self.leader))
     }
 }
 
@@ -78,20 +78,14 @@ pub(crate) async fn run(local: Arc<Local>) {
         }
         for command in commands {
             let local = local.clone();
-            let request = RequestId(Uuid::new_v4().as_u128());
             tokio::spawn(async move {
                 let name = command.name();
                 let points = points(&command);
                 if let Some((before, _, subject)) = &points {
                     reach(*before, subject);
                 }
-                let proposal = Proposal {
-                    request,
-                    by: None,
-                    command,
-                };
                 // The state machine decides again if the command has no effect.
-                match (local.batcher.submit(proposal).await, points) {
+                match (local.submit(command).await, points) {
                     (Ok(_), Some((_, after, subject))) => reach(after, &subject),
                     (Ok(_), None) => {}
                     (Err(error), _) => {

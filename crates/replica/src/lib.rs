@@ -43,6 +43,7 @@ mod log_purge;
 mod machine;
 mod members;
 mod metrics;
+mod mutex;
 mod network;
 mod node;
 mod peer_status;

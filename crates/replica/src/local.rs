@@ -1,27 +1,29 @@
 //! State that all parts of a running replica share.
 
 use std::sync::Arc;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use evermint_core::id::{Position, ReplicaId, SessionId};
+use evermint_core::command::{Answer, Command, Proposal};
+use evermint_core::id::{Position, ReplicaId, RequestId, SessionId};
 use evermint_core::time::MonoMs;
 use evermint_core::version::FEATURE_LEVEL;
-use evermint_proto::replica::v1 as wire;
 use evermint_protocol::reader::Freshness;
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 use openraft::ServerState;
+use uuid::Uuid;
 
-use crate::batch::Batcher;
+use crate::batch::{Batcher, Rejection};
 use crate::clock::Timekeeper;
 use crate::config::{Config, RaftTiming};
 use crate::forward::Forwarder;
 use crate::identity::Member;
 use crate::leader_tasks::LeaderTasks;
+use crate::mutex::lock;
 use crate::peer_status::{BackupStatus, HeartbeatReport, PeerStatus};
 use crate::peers::{Lane, PeerClient, Peers};
-use crate::raft::{Metrics, Raft};
+use crate::raft::{Metrics, Raft, membership};
 use crate::refused::RefusedJoins;
 use crate::stamp::Stamper;
 use crate::view::Views;
@@ -68,11 +70,11 @@ pub(crate) struct Confirmed {
 impl Local {
     pub(crate) fn new(
         me: Member,
-        session: SessionId,
         raft: Raft,
         views: Arc<Views>,
         clock: Timekeeper,
-        (peers, peer_status): (Peers, Arc<PeerStatus>),
+        peers: Peers,
+        peer_status: Arc<PeerStatus>,
         config: &Config,
     ) -> Self {
         let timing = config.timing;
@@ -85,7 +87,7 @@ impl Local {
         };
         Self {
             me,
-            session,
+            session: SessionId(Uuid::new_v4().as_u128()),
             batcher: Batcher::start(raft.clone(), stamper.clone()),
             forwarder: Forwarder::start(),
             raft,
@@ -133,8 +135,7 @@ impl Local {
 
     /// The scheduled backups of this replica.
     pub(crate) fn backups(&self) -> BackupStatus {
-        let backups = self.backups.lock();
-        backups.unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.backups).clone()
     }
 
     /// Copies Raft's metrics. Holding a reference would block Raft.
@@ -156,12 +157,7 @@ impl Local {
         if let Some(address) = self.peer_status.address(replica) {
             return Some(address);
         }
-        let members = self
-            .raft
-            .server_metrics()
-            .borrow()
-            .membership_config
-            .clone();
+        let members = membership(&self.raft);
         let node = members.membership().get_node(&replica.0);
         node.map(|node| node.address.clone())
     }
@@ -182,10 +178,8 @@ impl Local {
         if is_unknown || state.replicas.contains_key(&replica) {
             return false;
         }
-        let metrics = self.raft.server_metrics();
-        let metrics = metrics.borrow();
-        let members = metrics.membership_config.membership();
-        members.get_node(&replica.0).is_none()
+        let members = membership(&self.raft);
+        members.membership().get_node(&replica.0).is_none()
     }
 
     pub(crate) fn client(&self, replica: ReplicaId) -> Result<PeerClient, String> {
@@ -194,8 +188,14 @@ impl Local {
         self.peers.client(replica, &address, Lane::Bulk)
     }
 
-    pub(crate) fn envelope(&self, to: ReplicaId) -> Option<wire::Envelope> {
-        self.peer_status.envelope(to)
+    /// Writes a command of the leader into the local log, without retries.
+    pub(crate) async fn submit(&self, command: Command) -> Result<Answer, Rejection> {
+        let proposal = Proposal {
+            request: RequestId(Uuid::new_v4().as_u128()),
+            by: None,
+            command,
+        };
+        self.batcher.submit(proposal).await
     }
 
     /// On the leader, returns a position that contains everything that was committed before the call,
@@ -226,47 +226,35 @@ impl Local {
         // A confirmed leader sets the clock, as its entries do. Otherwise a leader that was just started would continue at
         // the time of its last entry, and serve expired tokens.
         self.views.clock_pushed(self.clock.synchronize(stamp));
-        *self
-            .confirmed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = Some(Confirmed { as_of, position });
+        *lock(&self.confirmed) = Some(Confirmed { as_of, position });
         self.caught_up(as_of);
         Ok(())
     }
 
     /// State of the cluster when this replica was last confirmed as the leader.
     pub(crate) fn confirmed(&self) -> Option<Confirmed> {
-        *self
-            .confirmed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        *lock(&self.confirmed)
     }
 
     /// Records that this replica has applied everything that was committed at `as_of`, in time since boot.
     pub(crate) fn caught_up(&self, as_of: MonoMs) {
-        self.freshness().caught_up(as_of, self.clock.boot());
+        lock(&self.freshness).caught_up(as_of, self.clock.boot());
     }
 
     pub(crate) fn staleness(&self) -> Option<Duration> {
-        self.freshness().staleness(self.clock.boot())
-    }
-
-    fn freshness(&self) -> MutexGuard<'_, Freshness> {
-        self.freshness
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
+        lock(&self.freshness).staleness(self.clock.boot())
     }
 
     /// Records the position that is applied now.
     pub(crate) fn note_applied(&self, position: Position) {
-        self.freshness().applied(position, self.clock.boot());
+        lock(&self.freshness).applied(position, self.clock.boot());
     }
 
     pub(crate) fn settled(&self) -> Position {
-        self.freshness().settled(self.clock.boot())
+        lock(&self.freshness).settled(self.clock.boot())
     }
 
     pub(crate) fn in_touch(&self) -> Duration {
-        self.freshness().in_touch(self.clock.boot())
+        lock(&self.freshness).in_touch(self.clock.boot())
     }
 }

@@ -48,23 +48,14 @@ pub(crate) struct LogStore {
     meta: Table,
     guard: Arc<Guard>,
     claims: Claims,
-    cache: LogCache,
-    synced: Synced,
+    pub(crate) cache: LogCache,
+    pub(crate) synced: Synced,
     /// This replica, once it is known.
     me: Option<ReplicaId>,
     /// The vote that Raft uses; the claims contain the one on the disk.
     vote: Option<Ballot>,
     /// The index up to which the state machine is written.
     machine: Option<watch::Receiver<Option<u64>>>,
-}
-
-/// The range of the log, for checks against other data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Extent {
-    /// The newest entry, stored or purged.
-    pub(crate) last: Option<Mark>,
-    /// The newest purged entry.
-    pub(crate) purged: Option<Mark>,
 }
 
 impl LogStore {
@@ -112,19 +103,9 @@ impl LogStore {
         Ok(this)
     }
 
-    pub(crate) fn extent(&self) -> Extent {
-        Extent {
-            last: self.claims.last,
-            purged: self.claims.purged,
-        }
-    }
-
-    pub(crate) fn cache(&self) -> LogCache {
-        self.cache.clone()
-    }
-
-    pub(crate) fn synced(&self) -> Synced {
-        self.synced.clone()
+    /// The range of the log, for checks against other data.
+    pub(crate) fn extent(&self) -> Claims {
+        self.claims
     }
 
     /// The mark of the entry at `index`, or of the purge point there.
@@ -410,10 +391,8 @@ fn read<T: serde::de::DeserializeOwned>(meta: &Table, key: &[u8]) -> Result<Opti
         let record = format!("meta/{}", String::from_utf8_lossy(key));
         Damage::new(record, e.to_string())
     };
-    let bytes = meta.get(key)?;
-    Ok(bytes
-        .map(|bytes| decode(&bytes).map_err(damaged))
-        .transpose()?)
+    let value = meta.get(key)?.map(|bytes| decode(&bytes));
+    Ok(value.transpose().map_err(damaged)?)
 }
 
 fn write<T: serde::Serialize>(key: &[u8], value: &T) -> TableChange {
@@ -482,7 +461,9 @@ fn check_guard(log: &Table, guarded: &Claims, found: &Claims) -> Result<(), Stor
         }));
     }
     if let Some(vote) = guarded.vote
-        && !found.vote.is_some_and(|f| at_least(f, vote))
+        && !found
+            .vote
+            .is_some_and(|f| Vote::from(f) >= Vote::from(vote))
     {
         let problem = format!("the guard knows a later vote, in term {}", vote.term);
         return damage("meta/vote", problem);
@@ -511,10 +492,6 @@ fn check_guard(log: &Table, guarded: &Claims, found: &Claims) -> Result<(), Stor
         true => Ok(()),
         false => damage(&record, "not the one that was acknowledged".to_owned()),
     }
-}
-
-fn at_least(found: Ballot, guarded: Ballot) -> bool {
-    Vote::from(found) >= Vote::from(guarded)
 }
 
 impl From<StoreError> for io::Error {

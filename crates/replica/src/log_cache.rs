@@ -3,8 +3,9 @@
 //! Raft reads each entry again to send it to each follower, and to apply it. These reads need no disk.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
+use crate::mutex::lock;
 use crate::raft::Entry;
 
 /// Bytes that the store needs for each entry in addition to its content.
@@ -32,7 +33,7 @@ struct CachedEntries {
 impl LogCache {
     /// Adds the next entry, with `bytes` of content.
     pub(crate) fn add(&self, entry: Entry, bytes: usize) {
-        let mut cache = self.lock();
+        let mut cache = lock(&self.0);
         cache.next = entry.log_id.index + 1;
         let bytes = u32::try_from(bytes + ENTRY_OVERHEAD).unwrap_or(u32::MAX);
         cache.lengths.push_back(bytes);
@@ -48,7 +49,7 @@ impl LogCache {
 
     /// Removes the entries up to `index`.
     pub(crate) fn purge(&self, index: u64) {
-        let mut cache = self.lock();
+        let mut cache = lock(&self.0);
         while cache.next - cache.lengths.len() as u64 <= index
             && let Some(bytes) = cache.lengths.pop_front()
         {
@@ -62,7 +63,7 @@ impl LogCache {
 
     /// Removes the entries from `index` on.
     pub(crate) fn truncate(&self, index: u64) {
-        let mut cache = self.lock();
+        let mut cache = lock(&self.0);
         while cache.next > index
             && let Some(bytes) = cache.lengths.pop_back()
         {
@@ -77,7 +78,7 @@ impl LogCache {
     /// Entries from `start` on and before `end`: at least one, and then as many as have at most `bytes_max` together.
     /// `None` if the first one is not in memory.
     pub(crate) fn read(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
-        let cache = self.lock();
+        let cache = lock(&self.0);
         let first = cache.next - cache.newest.len() as u64;
         let skipped = usize::try_from(start.checked_sub(first)?).ok()?;
         let lengths = cache.lengths.len() - cache.newest.len();
@@ -97,7 +98,7 @@ impl LogCache {
 
     /// Returns the last entry to purge from a log with more than `max` bytes, so that half of `max` is left.
     pub(crate) fn excess(&self, max: u64) -> Option<u64> {
-        let cache = self.lock();
+        let cache = lock(&self.0);
         if cache.bytes <= max {
             return None;
         }
@@ -109,11 +110,6 @@ impl LogCache {
         });
         let first = cache.next - cache.lengths.len() as u64;
         Some(first + removed.count() as u64 - 1)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CachedEntries> {
-        // No step in between can panic.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -9,7 +9,8 @@
 //! The batch also contains a [`Digest`] of all records, so that missing and outdated ones are noticed when
 //! the table is read.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Bound;
+use std::sync::{Arc, Mutex};
 
 use evermint_core::apply::apply_all;
 use evermint_core::command::{Answer, Command, RaiseFeatureLevel, Refusal};
@@ -28,6 +29,7 @@ use tokio::sync::watch;
 
 use crate::clock::Timekeeper;
 use crate::durable::{Damage, Digest, Store, StoreError, Table, TableChange};
+use crate::mutex::lock;
 use crate::raft::{Entry, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::recorder::{self, RecordChanges, Recorder, Writer};
 use crate::snapshot::SnapshotData;
@@ -60,11 +62,11 @@ pub(crate) struct Machine {
     recorder: Option<Recorder>,
     snapshot: Current,
     snapshots_taken: u64,
-    /// The index up to which the store contains the applied entries.
-    written: watch::Receiver<Option<u64>>,
+    /// The index up to which the store contains the applied entries. The channel ends with the state machine.
+    pub(crate) written: watch::Receiver<Option<u64>>,
     /// The part of the log that may be applied.
     log: Option<Synced>,
-    views: Arc<Views>,
+    pub(crate) views: Arc<Views>,
     clock: Timekeeper,
 }
 
@@ -124,17 +126,8 @@ impl Machine {
         })
     }
 
-    pub(crate) fn views(&self) -> Arc<Views> {
-        self.views.clone()
-    }
-
     pub(crate) fn applied(&self) -> Option<LogId<u64>> {
         self.applied
-    }
-
-    /// The index up to which the store contains the applied entries. The channel ends with the state machine.
-    pub(crate) fn written(&self) -> watch::Receiver<Option<u64>> {
-        self.written.clone()
     }
 
     /// Applies entries only when they are on this replica's disk, from now on.
@@ -240,8 +233,7 @@ impl Machine {
         let writer = Writer {
             table,
             digest,
-            written: old.written,
-            views: old.views,
+            ..old
         };
         self.store.drop_table(&name)?;
         self.generation = generation;
@@ -348,11 +340,6 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
     }
 }
 
-fn lock(current: &Current) -> std::sync::MutexGuard<'_, Option<(SnapshotMeta, Arc<State>)>> {
-    // The value is replaced as a whole, so a panic elsewhere does not corrupt it.
-    current.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn table_name(generation: u64) -> String {
     format!("sm-{generation}")
 }
@@ -421,10 +408,7 @@ fn read(table: &Table) -> Result<(State, Seal), StoreError> {
             .map_err(|e| Damage::new(format!("{}/!seal", table.name()), e.to_string()))?,
     };
     let start = [RECORD];
-    let mut records = table.range(
-        std::ops::Bound::Included(&start),
-        std::ops::Bound::Unbounded,
-    );
+    let mut records = table.range(Bound::Included(&start), Bound::Unbounded);
     let mut state = State::default();
     for record in &mut records {
         let (key, value) = record?;

@@ -5,15 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal, RemoveReplica};
-use evermint_core::id::{ReplicaId, RequestId};
+use evermint_core::command::{Command, RemoveReplica};
+use evermint_core::id::ReplicaId;
 use evermint_core::state::State;
 use evermint_protocol::membership::{Membership, MembershipStep, next_step};
 use evermint_protocol::voters::{
     Contact, Observer, RegisteredReplicas, check_choice, check_removal,
 };
 use openraft::ChangeMembers;
-use uuid::Uuid;
 
 use crate::error::Error;
 use crate::local::Local;
@@ -171,7 +170,7 @@ pub(crate) async fn vote_removed(local: &Local, replica: ReplicaId) -> Result<()
     removed.map_err(|_| Error::StillVotes { replica })
 }
 
-fn voters(membership: &StoredMembership) -> BTreeSet<ReplicaId> {
+pub(crate) fn voters(membership: &StoredMembership) -> BTreeSet<ReplicaId> {
     let voters = membership.membership().voter_ids();
     voters.map(ReplicaId).collect()
 }
@@ -199,16 +198,8 @@ async fn take(local: &Local, step: MembershipStep) -> Result<(), String> {
         MembershipStep::SetVoters(voters) => ChangeMembers::ReplaceAllVoters(ids(voters)),
         MembershipStep::DropLearners(learners) => ChangeMembers::RemoveNodes(ids(learners)),
         MembershipStep::RemoveReplica(replica) => {
-            let request = RequestId(Uuid::new_v4().as_u128());
             let command = Command::RemoveReplica(RemoveReplica { replica });
-            let done = local
-                .batcher
-                .submit(Proposal {
-                    request,
-                    by: None,
-                    command,
-                })
-                .await;
+            let done = local.submit(command).await;
             return done.map(|_| ()).map_err(|e| e.to_string());
         }
     };

@@ -9,7 +9,7 @@ use evermint_core::id::ReplicaId;
 use evermint_proto::replica::v1::append_response::Result as Appended;
 use evermint_proto::replica::v1::install_snapshot_request::Part;
 use evermint_proto::replica::v1::{self as wire};
-use futures::stream::{self, StreamExt};
+use futures::stream;
 use openraft::error::{
     Fatal, NetworkError, RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable,
 };
@@ -142,14 +142,7 @@ impl PeerRoute {
         client.map_err(Status::unavailable)
     }
 
-    fn envelope(&self) -> Option<wire::Envelope> {
-        self.network.peer_status.envelope(self.to)
-    }
-
-    async fn try_append(
-        &self,
-        request: AppendEntriesRequest<TypeConfig>,
-    ) -> Result<AppendEntriesResponse<u64>, Status> {
+    async fn try_append(&self, request: AppendEntriesRequest<TypeConfig>) -> AppendAnswer {
         let log = &self.network.log;
         if log.hangs(self.network.disk_timeout) {
             return Err(Status::unavailable("the leader's disk does not answer"));
@@ -161,7 +154,7 @@ impl PeerRoute {
             payload: payload_bytes(entry),
         });
         let message = wire::AppendRequest {
-            envelope: self.envelope(),
+            envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(request.vote)),
             previous: request.prev_log_id.map(to_wire),
             committed: committed.map(to_wire),
@@ -184,7 +177,7 @@ impl PeerRoute {
 
     async fn try_vote(&self, request: VoteRequest<u64>) -> Result<VoteResponse<u64>, Status> {
         let message = wire::VoteRequest {
-            envelope: self.envelope(),
+            envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(request.vote)),
             last: request.last_log_id.map(to_wire),
         };
@@ -209,7 +202,7 @@ impl PeerRoute {
     ) -> Result<SnapshotResponse<u64>, Status> {
         let meta = snapshot.meta;
         let header = Part::Header(wire::SnapshotHeader {
-            envelope: self.envelope(),
+            envelope: self.network.peer_status.envelope(self.to),
             vote: Some(vote_to_wire(vote)),
             last: meta.last_log_id.map(to_wire),
             membership: encode(&Members::from(&meta.last_membership)).into(),
@@ -287,15 +280,5 @@ fn failed(status: Status) -> RpcError {
         | Code::Unauthenticated
         | Code::PermissionDenied => Unreachable::new(&status).into(),
         _ => NetworkError::new(&status).into(),
-    }
-}
-
-/// Returns the next message of a stream, for receivers that stop at the first error.
-pub(crate) async fn next_part(
-    messages: &mut tonic::Streaming<wire::InstallSnapshotRequest>,
-) -> Result<Option<Part>, Status> {
-    match messages.next().await {
-        Some(message) => Ok(message?.part),
-        None => Ok(None),
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -13,14 +13,13 @@ use evermint_core::command::{Answer, ChooseVoters, Command, Done, Kind, Refusal,
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::port::{Change, ProposeError, Proposer, StateView};
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
+use evermint_core::time::{UnixMs, millis};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::SnapshotPolicy;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::TcpIncoming;
-use uuid::Uuid;
 
 use crate::clock::Timekeeper;
 use crate::config::Config;
@@ -31,6 +30,7 @@ use crate::error::Error;
 use crate::identity::DiskIdentity;
 use crate::local::Local;
 use crate::metrics::Metrics;
+use crate::mutex::lock;
 use crate::network::Network;
 use crate::peer_status::{BackupStatus, PeerStatus};
 use crate::peers::Peers;
@@ -112,11 +112,9 @@ impl Node {
 
         let peers = Peers::new(security.clone(), Arc::clone(&config.keyring));
         let mut identity = disk.identity;
-        let views = disk.machine.views();
-        let is_known = match &security {
-            Security::BuiltIn(built_in) => built_in.is_known(&views.state()),
-            Security::Files(_) | Security::Plain => true,
-        };
+        let views = disk.machine.views.clone();
+        let built_in = security.built_in();
+        let is_known = built_in.is_none_or(|built_in| built_in.is_known(&views.state()));
         let me = match identity.member {
             Some(me) if is_known || identity.is_first_replica() => me,
             _ => {
@@ -135,7 +133,7 @@ impl Node {
             }
         };
 
-        if let Security::BuiltIn(built_in) = &security {
+        if let Some(built_in) = built_in {
             built_in.settle(me, &views.state())?;
         }
         peers.settle(me);
@@ -146,7 +144,7 @@ impl Node {
             peers: peers.clone(),
             peer_status: peer_status.clone(),
             behind: behind.clone(),
-            log: disk.log.synced(),
+            log: disk.log.synced.clone(),
             disk_timeout: config.timing.election_timeout_min,
             retry: config.timing.heartbeat,
             snapshot_deadline: config.timing.snapshot,
@@ -155,22 +153,14 @@ impl Node {
         let (store, closed) = (disk.store.downgrade(), disk.store.closed());
         drop(disk.store);
         disk.log.stand_down(me.replica);
-        let log_cache = disk.log.cache();
+        let log_cache = disk.log.cache.clone();
         let raft = Raft::new(me.replica.0, raft_config, network, disk.log, disk.machine)
             .await
             .map_err(|e| Error::Stopped(e.to_string()))?;
-        let session = SessionId(Uuid::new_v4().as_u128());
-        let local = Local::new(
-            me,
-            session,
-            raft,
-            views,
-            clock,
-            (peers, peer_status),
-            &config,
-        );
+        let local = Local::new(me, raft, views, clock, peers, peer_status, &config);
+        let local = Arc::new(local);
         let node = Self(Arc::new(NodeInner {
-            local: Arc::new(local),
+            local: local.clone(),
             identity,
             data_dir: config.data_dir.clone(),
             store,
@@ -182,36 +172,29 @@ impl Node {
             stop,
             _stop_on_drop: stop_on_drop,
         }));
-        let stopping = stop_raft(node.0.local.raft.clone(), node.0.stop.clone());
+        let stopping = stop_raft(local.raft.clone(), node.0.stop.clone());
         node.0.tasks.spawn(stopping);
-        let taken = state.local.set(node.0.local.clone());
+        let taken = state.local.set(local.clone());
         debug_assert!(taken.is_ok(), "set once");
-        node.spawn(elections::run(node.0.local.clone(), behind));
-        join::bootstrap_if_first(&node.0.local, &config, &identity, &node.0.peer_address).await?;
+        node.spawn(elections::run(local.clone(), behind));
+        join::bootstrap_if_first(&local, &config, &identity, &node.0.peer_address).await?;
         if let Security::BuiltIn(built_in) = security {
             if identity.is_first_replica() {
-                built_in.found(&node.0.local).await?;
+                built_in.found(&local).await?;
             }
-            node.spawn(security::keep(built_in, node.0.local.clone()));
+            node.spawn(security::keep(built_in, local.clone()));
         }
-        node.spawn(heartbeat::run(node.0.local.clone()));
-        node.spawn(leader_tasks::run(node.0.local.clone()));
-        node.spawn(members::run(node.0.local.clone()));
-        node.spawn(peer_status::search(
-            node.0.local.clone(),
-            config.peers.clone(),
-        ));
-        node.spawn(log_purge::run(
-            node.0.local.clone(),
-            log_cache,
-            config.log_bytes,
-        ));
-        node.spawn(refused::record(node.0.local.clone()));
-        node.spawn(upgrade::run(node.0.local.clone()));
-        node.spawn(security::advance(node.0.local.clone()));
-        node.spawn(correction::run(node.0.local.clone()));
+        node.spawn(heartbeat::run(local.clone()));
+        node.spawn(leader_tasks::run(local.clone()));
+        node.spawn(members::run(local.clone()));
+        node.spawn(peer_status::search(local.clone(), config.peers.clone()));
+        node.spawn(log_purge::run(local.clone(), log_cache, config.log_bytes));
+        node.spawn(refused::record(local.clone()));
+        node.spawn(upgrade::run(local.clone()));
+        node.spawn(security::advance(local.clone()));
+        node.spawn(correction::run(local.clone()));
         node.spawn(join::announce(
-            node.0.local.clone(),
+            local.clone(),
             identity,
             node.0.peer_address.clone(),
             config.api_address.clone(),
@@ -222,9 +205,7 @@ impl Node {
     /// Runs a part of the replica until it stops.
     fn spawn(&self, part: impl Future<Output = ()> + Send + 'static) {
         let stop = self.0.stop.clone();
-        self.0.tasks.spawn(async move {
-            stop.run_until_cancelled(part).await;
-        });
+        self.0.tasks.spawn(stop.run_until_cancelled_owned(part));
     }
 
     /// The address on which it listens for other replicas.
@@ -254,8 +235,7 @@ impl Node {
 
     /// Sets the state of this replica's scheduled backups for the cluster status.
     pub fn report_backups(&self, backups: BackupStatus) {
-        let known = &self.0.local.backups;
-        *known.lock().unwrap_or_else(PoisonError::into_inner) = backups;
+        *lock(&self.0.local.backups) = backups;
     }
 
     /// Removes a replica from the cluster, on behalf of `by`, and waits until it has no vote. Its id is never
@@ -366,12 +346,7 @@ impl Node {
         handover::run(&self.0.local).await;
         self.0.stop.cancel();
         self.0.tasks.close();
-        let closed = self
-            .0
-            .closed
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .take();
+        let closed = lock(&self.0.closed).take();
         let ended = async {
             self.0.tasks.wait().await;
             if let Some(closed) = closed {
@@ -443,14 +418,13 @@ impl StateView for Node {
 }
 
 fn raft_config(config: &Config) -> Result<openraft::Config, Error> {
-    let ms = |d: Duration| evermint_core::time::millis(d);
     let timing = &config.timing;
     let raft = openraft::Config {
         cluster_name: "evermint".to_owned(),
-        heartbeat_interval: ms(timing.heartbeat),
-        election_timeout_min: ms(timing.election_timeout_min),
-        election_timeout_max: ms(timing.election_timeout_max),
-        install_snapshot_timeout: ms(timing.snapshot),
+        heartbeat_interval: millis(timing.heartbeat),
+        election_timeout_min: millis(timing.election_timeout_min),
+        election_timeout_max: millis(timing.election_timeout_max),
+        install_snapshot_timeout: millis(timing.snapshot),
         // See `log_purge`.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

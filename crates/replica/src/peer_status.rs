@@ -5,7 +5,7 @@
 //! contain more, and the leader repeats it in its answers, so that operators can ask any replica.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId, SessionId};
@@ -17,10 +17,9 @@ use crate::clock::Timekeeper;
 use crate::heartbeat;
 use crate::identity::{ClusterId, Member};
 use crate::local::Local;
+use crate::mutex::lock;
+use crate::peers::HELLO_TIMEOUT;
 use crate::view::Views;
-
-/// Longest time for the answer of an unknown replica.
-const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The status of the other replicas, as far as this one knows it.
 pub(crate) struct PeerStatus {
@@ -272,10 +271,6 @@ impl PeerStatus {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Encodes the health of the replicas for a message.
 pub(crate) fn health_to_wire(members: RegisteredReplicas) -> Vec<wire::ReplicaHealth> {
     let entry = |(replica, health): (ReplicaId, VoterHealth)| wire::ReplicaHealth {
@@ -337,10 +332,7 @@ pub(crate) async fn search(local: Arc<Local>, peers: Vec<String>) {
 /// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a
 /// message to that replica there.
 async fn meet(local: &Local, address: &str) -> Result<(), String> {
-    let mut client = local.peers.joining_client(address)?;
-    let hello = tokio::time::timeout(HELLO_TIMEOUT, client.hello(wire::HelloRequest {}));
-    let hello = hello.await.map_err(|_| "no answer in time".to_owned())?;
-    let hello = hello.map_err(|e| e.message().to_owned())?.into_inner();
+    let hello = local.peers.hello(address).await?;
     let cluster = <[u8; 16]>::try_from(&hello.cluster[..]).map(u128::from_be_bytes);
     let replica = ReplicaId(hello.replica);
     if cluster.ok().map(ClusterId) != Some(local.me.cluster) || replica == local.me.replica {

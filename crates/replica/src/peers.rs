@@ -1,12 +1,13 @@
 //! Connections to other replicas: one for each address and lane, kept and reused.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use evermint_core::id::ReplicaId;
 use evermint_proto::replica::v1::admission_client::AdmissionClient;
 use evermint_proto::replica::v1::replica_client::ReplicaClient;
+use evermint_proto::replica::v1::{HelloRequest, HelloResponse};
 use evermint_seal::Keyring;
 use evermint_tls::{ClientConfigs, Connector};
 use rustls::pki_types::ServerName;
@@ -14,6 +15,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::identity::Member;
+use crate::mutex::lock;
 use crate::security::{CertificateNames, ProofSigner, Security};
 
 /// Maximum length of a message between replicas, in bytes: more than an append of one entry of the maximum
@@ -23,6 +25,8 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// How long a connection may take to come about.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Longest time for the answer of an unknown replica.
+pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Keepalive interval of idle connections, and timeout of the response.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
 
@@ -79,10 +83,7 @@ impl Peers {
         lane: Lane,
     ) -> Result<PeerClient, String> {
         let me = self.me.get().ok_or("this replica is in no cluster yet")?;
-        let mut connections = self
-            .connections
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut connections = lock(&self.connections);
         let key = (replica, address.to_owned(), lane);
         if let Some(client) = connections.get(&key) {
             return Ok(client.clone());
@@ -99,6 +100,14 @@ impl Peers {
         connections.retain(|(of, _, on), _| *of != replica || *on != lane);
         connections.insert(key, client.clone());
         Ok(client)
+    }
+
+    /// Asks which replica is at `address`.
+    pub(crate) async fn hello(&self, address: &str) -> Result<HelloResponse, String> {
+        let mut client = self.joining_client(address)?;
+        let asked = tokio::time::timeout(HELLO_TIMEOUT, client.hello(HelloRequest {}));
+        let answer = asked.await.map_err(|_| "no answer in time".to_owned())?;
+        Ok(answer.map_err(|e| e.message().to_owned())?.into_inner())
     }
 
     /// Returns a client without a membership, for any replica at `address`.

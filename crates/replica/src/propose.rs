@@ -95,7 +95,7 @@ pub(crate) async fn read_index(local: &Local) -> Result<Position, ProposeError> 
             Ok(client) => client,
             Err(problem) => return Try::No(problem),
         };
-        let envelope = local.envelope(leader);
+        let envelope = local.peer_status.envelope(leader);
         match client.read_index(wire::ReadIndexRequest { envelope }).await {
             Ok(response) => match response.into_inner().result {
                 Some(ReadAt::Position(position)) => Try::Done(Position(position)),
@@ -148,7 +148,7 @@ async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Try<A
     let forwarded = Forwarded {
         leader,
         client,
-        envelope: local.envelope(leader),
+        envelope: local.peer_status.envelope(leader),
         proposal: encode(proposal).into(),
     };
     let outcome = match local.forwarder.send(forwarded).await {
@@ -193,7 +193,7 @@ where
     let mut metrics = local.raft.server_metrics();
     let mut last = "no leader is known".to_owned();
     let mut maybe = false;
-    loop {
+    let problem = loop {
         let leader = metrics.borrow_and_update().current_leader;
         if let Some(leader) = leader {
             let moved = async {
@@ -210,25 +210,21 @@ where
                 Try::Done(value) => return Ok(value),
                 Try::No(problem) => last = problem,
                 Try::Maybe(problem) => (maybe, last) = (true, problem),
-                Try::Never(problem) if maybe => return Err(ProposeError::Unknown(problem)),
-                Try::Never(problem) => return Err(ProposeError::Unavailable(problem)),
+                Try::Never(problem) => break problem,
             }
         }
         let pause = deadline.min(Instant::now() + RETRY_EVERY);
         // Wait for the pause or a change, whichever comes first.
         let _ = timeout_at(pause, metrics.changed()).await;
         if Instant::now() >= deadline {
-            return Err(match maybe {
-                true => ProposeError::Unknown(last),
-                false => ProposeError::Unavailable(last),
-            });
+            break last;
         }
         if metrics.has_changed().is_err() {
-            let stopped = "the replica has stopped".to_owned();
-            return Err(match maybe {
-                true => ProposeError::Unknown(stopped),
-                false => ProposeError::Unavailable(stopped),
-            });
+            break "the replica has stopped".to_owned();
         }
-    }
+    };
+    Err(match maybe {
+        true => ProposeError::Unknown(problem),
+        false => ProposeError::Unavailable(problem),
+    })
 }

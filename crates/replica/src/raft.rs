@@ -1,5 +1,7 @@
 //! The type parameters of openraft.
 
+use std::sync::Arc;
+
 use evermint_core::command::Answer;
 use serde::{Deserialize, Serialize};
 
@@ -36,4 +38,9 @@ impl Peer {
             address: address.into(),
         }
     }
+}
+
+/// The current membership, without a copy of the other metrics.
+pub(crate) fn membership(raft: &Raft) -> Arc<StoredMembership> {
+    raft.server_metrics().borrow().membership_config.clone()
 }

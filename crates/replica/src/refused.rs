@@ -3,7 +3,7 @@
 //! They are counted by address and reason, and written at most once a minute.
 
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, REFUSED_MAX, RefusedCalls};
@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tonic::{Code, Status};
 
 use crate::local::Local;
+use crate::mutex::lock;
 use crate::propose;
 
 /// The refused method in the audit trail.
@@ -24,12 +25,13 @@ const METHOD: &str = "/replica.v1.Admission/Join";
 const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reason why a join was refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
 pub(crate) enum JoinRefusal {
     /// The request had no join token, or no certificate.
-    NothingShown,
+    Unauthenticated,
     /// The token or the certificate does not allow a join.
-    NotAllowed,
+    PermissionDenied,
     /// The replica lacks a key-encryption key of the cluster.
     AnotherKek,
 }
@@ -38,17 +40,9 @@ impl JoinRefusal {
     /// Returns the reason if a call was refused because of its sender.
     pub(crate) fn of(status: &Status) -> Option<Self> {
         match status.code() {
-            Code::Unauthenticated => Some(Self::NothingShown),
-            Code::PermissionDenied => Some(Self::NotAllowed),
+            Code::Unauthenticated => Some(Self::Unauthenticated),
+            Code::PermissionDenied => Some(Self::PermissionDenied),
             _ => None,
-        }
-    }
-
-    const fn word(self) -> &'static str {
-        match self {
-            Self::NothingShown => "unauthenticated",
-            Self::NotAllowed => "permission-denied",
-            Self::AnotherKek => "another-kek",
         }
     }
 }
@@ -76,16 +70,12 @@ impl RefusedJoins {
         };
         let refused = RefusedCalls {
             method: METHOD.to_owned(),
-            reason: reason.word().to_owned(),
+            reason: reason.to_string(),
             count: 1,
             since: now,
         };
-        self.lock().add(by, refused);
+        lock(&self.waiting).add(by, refused);
         self.more.notify_one();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DeniedCallGroups> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -94,17 +84,17 @@ pub(crate) async fn record(local: Arc<Local>) {
     let refused = &local.refused;
     loop {
         refused.more.notified().await;
-        let calls = refused.lock().take(REFUSED_MAX);
+        let calls = lock(&refused.waiting).take(REFUSED_MAX);
         let command = Command::RecordDeniedCalls(RecordDeniedCalls {
             calls: calls.clone(),
         });
         if let Err(error) = propose::propose(&local, command).await {
             tracing::debug!(%error, "refused joins wait to be recorded");
             for (by, refused_calls) in calls {
-                refused.lock().add(by, refused_calls);
+                lock(&refused.waiting).add(by, refused_calls);
             }
         }
-        if !refused.lock().is_empty() {
+        if !lock(&refused.waiting).is_empty() {
             refused.more.notify_one();
         }
         tokio::time::sleep(INTERVAL).await;

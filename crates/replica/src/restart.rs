@@ -12,7 +12,7 @@ use evermint_core::apply::{Restart, Restarted, apply_all, restart};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::Clock as _;
 use evermint_core::state::State;
-use openraft::{EntryPayload, LogId, Membership, RaftLogReader, StorageError};
+use openraft::{EntryPayload, LogId, Membership, RaftLogReader};
 
 use crate::clock::{SystemClock, Timekeeper};
 use crate::config::{CACHE_BYTES, Config};
@@ -25,6 +25,7 @@ use crate::machine;
 use crate::raft::{Peer, SnapshotMeta, StoredMembership};
 use crate::stored::Mark;
 
+const USED: &str = "was used before: give a new directory";
 /// The first entry of the new log, which stands for the whole history before the restart.
 const BEGIN: Mark = Mark {
     term: 0,
@@ -41,7 +42,7 @@ pub async fn init(data_dir: &Path) -> Result<(), Error> {
     let disk = Disk::open(data_dir, CACHE_BYTES, clock()).await?;
     let mut identity = disk.identity;
     if identity.member.is_some() {
-        return Err(used(data_dir));
+        return Err(unusable(data_dir, USED));
     }
     identity.member = Some(identity.first_replica());
     identity.write(&data_dir.join(disk::IDENTITY))?;
@@ -55,12 +56,8 @@ fn clock() -> Timekeeper {
     Timekeeper::new(Arc::new(SystemClock))
 }
 
-fn used(data_dir: &Path) -> Error {
-    let problem = format!(
-        "{} was used before: give a new directory",
-        data_dir.display()
-    );
-    Error::Config(problem)
+fn unusable(data_dir: &Path, problem: &str) -> Error {
+    Error::Config(format!("{} {problem}", data_dir.display()))
 }
 
 /// Creates the data directory `config.data_dir` of a new cluster with `state`.
@@ -79,11 +76,7 @@ pub async fn restore(config: &Config, state: State) -> Result<Restarted, Error> 
 /// Errors of either directory.
 pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Error> {
     if DiskIdentity::read(&survivor.join(disk::IDENTITY))?.is_none() {
-        let problem = format!(
-            "{} is not the data directory of a replica",
-            survivor.display()
-        );
-        return Err(Error::Config(problem));
+        return Err(unusable(survivor, "is not the data directory of a replica"));
     }
     let Disk {
         identity,
@@ -91,19 +84,15 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
         machine,
         ..
     } = Disk::open(survivor, config.cache_bytes, clock()).await?;
-    let member = identity.member.ok_or_else(|| {
-        Error::Config(format!(
-            "{} does not belong to a cluster yet",
-            survivor.display()
-        ))
-    })?;
-    let mut state = machine.views().state().as_ref().clone();
+    let member = identity.member;
+    let member = member.ok_or_else(|| unusable(survivor, "does not belong to a cluster yet"))?;
+    let mut state = machine.views.state().as_ref().clone();
     // Each entry of the log may have been acknowledged. It is applied only to the copy, so that the old
     // directory stays usable if the majority returns.
     let next = log.extent().last.map_or(0, |mark| mark.index + 1);
     let applied = machine.applied().map_or(0, |id| id.index + 1);
     let rest = log.try_get_log_entries(applied..next).await;
-    for entry in rest.map_err(stopped)? {
+    for entry in rest.map_err(|e| Error::Stopped(e.to_string()))? {
         if let EntryPayload::Normal(batch) = entry.payload {
             let record = format!("log entry {}", entry.log_id.index);
             let batch = batch.decode().map_err(|e| e.of(record))?;
@@ -123,7 +112,7 @@ async fn begin(
     }
     let path = &config.data_dir;
     if path.join(disk::IDENTITY).exists() || path.join(disk::STORE).exists() {
-        return Err(used(path));
+        return Err(unusable(path, USED));
     }
     let mut identity = DiskIdentity::new();
     let peer_address = config.peer_address.clone();
@@ -138,11 +127,8 @@ async fn begin(
         cluster: ClusterId(identity.installation.0),
         replica: restarted.replica,
     });
-    let (path, cache, me) = (
-        path.clone(),
-        config.cache_bytes,
-        Peer::new(how.peer_address),
-    );
+    let (path, cache) = (path.clone(), config.cache_bytes);
+    let me = Peer::new(how.peer_address);
     let writing = tokio::task::spawn_blocking(move || write(&path, cache, &identity, me, &state));
     let written = writing.await;
     written.map_err(|e| Error::Stopped(e.to_string()))??;
@@ -172,8 +158,4 @@ fn write(
     log.try_purge(BEGIN)?;
     disk::bind(&store, identity.installation)?;
     identity.write(&path.join(disk::IDENTITY))
-}
-
-fn stopped(e: StorageError<u64>) -> Error {
-    Error::Stopped(e.to_string())
 }

@@ -11,7 +11,6 @@ use evermint_core::admission::BadJoinToken;
 use evermint_core::command::{AdmitReplica, Command, Done, Refusal, RegisterReplica};
 use evermint_core::encoding::decode;
 use evermint_core::id::{InstallationId, ReplicaId};
-use evermint_core::port::ProposeError;
 use evermint_proto::replica::v1::admission_server::{Admission, AdmissionServer};
 use evermint_proto::replica::v1::append_response::Result as Appended;
 use evermint_proto::replica::v1::install_snapshot_request::Part;
@@ -35,7 +34,6 @@ use crate::heartbeat;
 use crate::identity::Member;
 use crate::join_limiter::{self, JoinLimiter};
 use crate::local::Local;
-use crate::network::next_part;
 use crate::peers::MESSAGE_BYTES_MAX;
 use crate::propose;
 use crate::raft::{Peer, SnapshotMeta};
@@ -136,11 +134,7 @@ impl ServerState {
             let name = name.map_err(Status::permission_denied)?;
             security::check_certificate(extensions, name.as_ref())?;
         }
-        let candidate = match sent {
-            MessageKind::Ballot(ballot) => ballot.map(|ballot| ballot.candidate),
-            MessageKind::Heartbeat | MessageKind::Call => None,
-        };
-        if candidate.is_some_and(|candidate| candidate != from.0) {
+        if matches!(sent, MessageKind::Ballot(Some(ballot)) if ballot.candidate != from.0) {
             let problem = format!("replica {from} sent the id of another replica");
             return Err(Status::permission_denied(problem));
         }
@@ -171,30 +165,22 @@ impl ServerState {
 }
 
 /// The kind of a message, which decides whether it is accepted.
-enum MessageKind<'a> {
+enum MessageKind {
     /// A message from a candidate or leader, which has to be its sender.
-    Ballot(Option<&'a wire::Ballot>),
+    Ballot(Option<wire::Ballot>),
     Heartbeat,
     Call,
 }
 
-/// Implements the services.
-#[derive(Clone)]
-pub(crate) struct Service(pub(crate) Arc<ServerState>);
-
 #[tonic::async_trait]
-impl Replica for Service {
+impl Replica for ServerState {
     async fn append(
         &self,
         request: Request<wire::AppendRequest>,
     ) -> Result<Response<wire::AppendResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(
-            &extensions,
-            envelope,
-            MessageKind::Ballot(request.vote.as_ref()),
-        )?;
+        let local = self.meant(&extensions, envelope, MessageKind::Ballot(request.vote))?;
         let entries = request.entries.into_iter().map(|e| {
             let id =
                 e.id.map(from_wire)
@@ -227,11 +213,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(
-            &extensions,
-            envelope,
-            MessageKind::Ballot(request.vote.as_ref()),
-        )?;
+        let local = self.meant(&extensions, envelope, MessageKind::Ballot(request.vote))?;
         let vote = VoteRequest::new(
             vote_from_wire(present(request.vote, "vote")?),
             request.last.map(from_wire),
@@ -250,15 +232,14 @@ impl Replica for Service {
         request: Request<Streaming<wire::InstallSnapshotRequest>>,
     ) -> Result<Response<wire::InstallSnapshotResponse>, Status> {
         let (_, extensions, mut messages) = request.into_parts();
-        let Some(Part::Header(header)) = next_part(&mut messages).await? else {
+        let Some(Part::Header(header)) = messages.message().await?.and_then(|m| m.part) else {
             return Err(Status::invalid_argument(
                 "a snapshot begins with its header",
             ));
         };
-        let sent = MessageKind::Ballot(header.vote.as_ref());
-        let local = self.0.meant(&extensions, header.envelope.as_ref(), sent)?;
+        let sent = MessageKind::Ballot(header.vote);
+        let local = self.meant(&extensions, header.envelope.as_ref(), sent)?;
         let _alone = self
-            .0
             .installing
             .try_acquire()
             .map_err(|_| Status::resource_exhausted("another snapshot is being installed"))?;
@@ -290,7 +271,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::ProposeResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, MessageKind::Call)?;
+        let local = self.meant(&extensions, envelope, MessageKind::Call)?;
         let sender = ReplicaId(request.envelope.map_or(0, |e| e.from));
         let outcomes = propose::receive(local, sender, &request.proposals).await?;
         Ok(Response::new(wire::ProposeResponse { outcomes }))
@@ -302,9 +283,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::BeatResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self
-            .0
-            .meant(&extensions, envelope, MessageKind::Heartbeat)?;
+        let local = self.meant(&extensions, envelope, MessageKind::Heartbeat)?;
         let from = request.envelope.as_ref().map_or(0, |e| e.from);
         let result = Some(heartbeat::answer(local, ReplicaId(from), &request));
         Ok(Response::new(wire::BeatResponse { result }))
@@ -316,7 +295,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::Empty>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, MessageKind::Call)?;
+        let local = self.meant(&extensions, envelope, MessageKind::Call)?;
         let from = request.envelope.as_ref().map(|e| ReplicaId(e.from));
         if from != local.leader() {
             return Err(Status::failed_precondition("the sender is not the leader"));
@@ -331,7 +310,7 @@ impl Replica for Service {
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.0.meant(&extensions, envelope, MessageKind::Call)?;
+        let local = self.meant(&extensions, envelope, MessageKind::Call)?;
         let result = match local.leads() {
             false => ReadAt::NotLeader(wire::Empty {}),
             true => {
@@ -345,21 +324,21 @@ impl Replica for Service {
 }
 
 #[tonic::async_trait]
-impl Admission for Service {
+impl Admission for ServerState {
     async fn hello(
         &self,
         _request: Request<wire::HelloRequest>,
     ) -> Result<Response<wire::HelloResponse>, Status> {
-        let member = self.0.member.get();
+        let member = self.member.get();
         Ok(Response::new(wire::HelloResponse {
             cluster: member
                 .map(|m| m.cluster.0.to_be_bytes().to_vec().into())
                 .unwrap_or_default(),
             replica: member.map_or(0, |m| m.replica.0),
-            installation: self.0.installation.0.to_be_bytes().to_vec().into(),
-            peer_address: self.0.peer_address.clone(),
-            would_found: member.is_none() && self.0.may_found,
-            challenge: self.0.challenge.to_vec().into(),
+            installation: self.installation.0.to_be_bytes().to_vec().into(),
+            peer_address: self.peer_address.clone(),
+            would_found: member.is_none() && self.may_found,
+            challenge: self.challenge.to_vec().into(),
         }))
     }
 
@@ -367,10 +346,10 @@ impl Admission for Service {
         &self,
         request: Request<wire::JoinRequest>,
     ) -> Result<Response<wire::JoinResponse>, Status> {
-        let local = self.0.running()?;
+        let local = self.running()?;
         let from = request.remote_addr().map(|address| address.ip());
         let (_, extensions, request) = request.into_parts();
-        let answer = self.0.let_in(local, &extensions, request).await;
+        let answer = self.let_in(local, &extensions, request).await;
         let reason = match &answer {
             Ok(answer) if answer.keks_lacking.is_empty() => None,
             Ok(_) => Some(JoinRefusal::AnotherKek),
@@ -406,54 +385,49 @@ impl ServerState {
             );
             return Err(Status::permission_denied(problem));
         }
-        match &self.security {
+        let certificate_request = match &self.security {
             Security::BuiltIn(built_in) => {
                 let asked = built_in.asked(&request)?;
                 self.knows(local, &asked).await?;
-                if let Some(refused) = without_kek(local, &request) {
-                    return Ok(refused);
-                }
-                security::check_join(&self.keyring, &self.challenge, &request)?;
-                let admit = Command::AdmitReplica(AdmitReplica {
-                    token: asked.token,
-                    installation,
-                    key: asked.key,
-                    peer_address: request.peer_address,
-                    api_address: request.api_address,
-                });
-                let replica = place(local, admit).await?;
-                let state = local.views.state();
-                let (certificate, authority) =
-                    built_in.certify(&state, local.me, replica, &asked)?;
-                Ok(wire::JoinResponse {
-                    certificate: certificate.into(),
-                    authority: authority.into(),
-                    ..welcome(local, replica)
-                })
+                Some((built_in, asked))
             }
-            Security::Files(_) | Security::Plain => {
-                if let Security::Files(files) = &self.security {
-                    files.check_joining_host(&local.views.state(), &request.peer_address)?;
-                }
-                if let Some(names) = self.security.names() {
-                    // A new replica has no id yet, but it has an address.
-                    let name = names.of(ReplicaId(0), Some(&request.peer_address));
-                    let name = name.map_err(Status::invalid_argument)?;
-                    security::check_certificate(extensions, name.as_ref())?;
-                }
-                if let Some(refused) = without_kek(local, &request) {
-                    return Ok(refused);
-                }
-                security::check_join(&self.keyring, &self.challenge, &request)?;
-                let register = Command::RegisterReplica(RegisterReplica {
-                    installation,
-                    peer_address: request.peer_address,
-                    api_address: request.api_address,
-                });
-                let replica = place(local, register).await?;
-                Ok(welcome(local, replica))
+            Security::Files(files) => {
+                files.check_joining_host(&local.views.state(), &request.peer_address)?;
+                // A new replica has no id yet, but it has an address.
+                let name = files.names.of(ReplicaId(0), Some(&request.peer_address));
+                let name = name.map_err(Status::invalid_argument)?;
+                security::check_certificate(extensions, name.as_ref())?;
+                None
             }
+            Security::Plain => None,
+        };
+        if let Some(refused) = without_kek(local, &request) {
+            return Ok(refused);
         }
+        security::check_join(&self.keyring, &self.challenge, &request)?;
+        let Some((built_in, asked)) = certificate_request else {
+            let register = Command::RegisterReplica(RegisterReplica {
+                installation,
+                peer_address: request.peer_address,
+                api_address: request.api_address,
+            });
+            return Ok(welcome(local, place(local, register).await?));
+        };
+        let admit = Command::AdmitReplica(AdmitReplica {
+            token: asked.token,
+            installation,
+            key: asked.key,
+            peer_address: request.peer_address,
+            api_address: request.api_address,
+        });
+        let replica = place(local, admit).await?;
+        let state = local.views.state();
+        let (certificate, authority) = built_in.certify(&state, local.me, replica, &asked)?;
+        Ok(wire::JoinResponse {
+            certificate: certificate.into(),
+            authority: authority.into(),
+            ..welcome(local, replica)
+        })
     }
 
     /// Checks that a token is known before a log entry is written for it. This replica may not have a new
@@ -498,12 +472,8 @@ fn without_kek(local: &Local, request: &wire::JoinRequest) -> Option<wire::JoinR
 
 /// Proposes `command`, and returns the id of the new replica.
 async fn place(local: &Local, command: Command) -> Result<ReplicaId, Status> {
-    let answer = match propose::propose(local, command).await {
-        Ok(answer) => answer,
-        Err(e @ (ProposeError::Unavailable(_) | ProposeError::Unknown(_))) => {
-            return Err(Status::unavailable(e.to_string()));
-        }
-    };
+    let answer = propose::propose(local, command).await;
+    let answer = answer.map_err(|e| Status::unavailable(e.to_string()))?;
     match answer.outcome {
         Ok(Done::Replica(replica)) => Ok(replica),
         Ok(other) => Err(Status::internal(format!("an unexpected answer: {other:?}"))),
@@ -528,11 +498,11 @@ pub(crate) fn serve(
     state: Arc<ServerState>,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let members = ReplicaServer::new(Service(state.clone()))
+    let members = ReplicaServer::from_arc(state.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX);
     let members = InterceptedService::new(members, ProofVerifier(Arc::clone(&state.keyring)));
-    let admission = AdmissionServer::new(Service(state.clone()));
+    let admission = AdmissionServer::from_arc(state.clone());
     let join_limiter =
         JoinLimiter::new(admission.max_decoding_message_size(join_limiter::BYTES_MAX));
     let mut server = Server::builder()
@@ -582,7 +552,7 @@ async fn receive(
     let bad = |e: evermint_core::record::BadRecord| Status::data_loss(e.to_string());
     let mut assembly = Assembly::default();
     loop {
-        match next_part(&mut messages).await? {
+        match messages.message().await?.and_then(|m| m.part) {
             Some(Part::Chunk(chunk)) => {
                 let added =
                     tokio::task::spawn_blocking(move || assembly.add(chunk).map(|()| assembly));

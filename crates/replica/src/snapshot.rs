@@ -9,6 +9,7 @@ use std::sync::Arc;
 use evermint_core::record::{BadRecord, Key};
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
+use wire::install_snapshot_request::Part;
 
 /// Maximum size of the records in one chunk in bytes, unless it has only one record.
 pub(crate) const CHUNK_BYTES: usize = 1024 * 1024;
@@ -21,10 +22,7 @@ pub(crate) const SNAPSHOT_BYTES_MAX: usize = 4 * 1024 * 1024 * 1024;
 pub(crate) struct SnapshotData(pub(crate) Arc<State>);
 
 /// Splits a snapshot into chunks, followed by a trailer.
-pub(crate) fn parts(
-    state: Arc<State>,
-) -> impl Iterator<Item = wire::install_snapshot_request::Part> {
-    use wire::install_snapshot_request::Part;
+pub(crate) fn parts(state: Arc<State>) -> impl Iterator<Item = Part> {
     let mut keys: Vec<Key> = state.keys().collect();
     keys.reverse();
     let mut records = 0;

@@ -9,7 +9,7 @@ use evermint_protocol::clock::majority;
 
 use crate::clock::Timekeeper;
 use crate::peer_status::PeerStatus;
-use crate::raft::Raft;
+use crate::raft::{Raft, membership};
 use crate::view::Views;
 
 /// Creates the time stamps of log entries.
@@ -38,12 +38,7 @@ impl Stamper {
 
     /// The wall clock readings of a majority, as far as this replica knows them.
     pub(crate) fn majority_wall(&self) -> Option<UnixMs> {
-        let membership = self
-            .raft
-            .server_metrics()
-            .borrow()
-            .membership_config
-            .clone();
+        let membership = membership(&self.raft);
         // A majority that can commit an entry can also provide the time.
         let voters: Vec<_> = membership.membership().voter_ids().map(ReplicaId).collect();
         let now = self.clock.boot();

@@ -92,7 +92,6 @@ pub(crate) async fn of(local: &Local, disk_bytes: u64) -> Status {
     }
     let committed = local.raft.with_raft_state(|s| s.committed).await;
     let removed = local.removed.load(Ordering::Relaxed);
-    let ids = |ids: Vec<u64>| ids.into_iter().map(ReplicaId).collect();
     let health = local.health();
     let voters = membership.voter_ids().map(ReplicaId).collect();
     Status {
@@ -115,8 +114,8 @@ pub(crate) async fn of(local: &Local, disk_bytes: u64) -> Status {
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
         },
-        voters: ids(membership.voter_ids().collect()),
-        learners: ids(membership.learner_ids().collect()),
+        voters: membership.voter_ids().map(ReplicaId).collect(),
+        learners: membership.learner_ids().map(ReplicaId).collect(),
         tolerated_failures: tolerated_failures(&voters, &health),
         health,
         shards,

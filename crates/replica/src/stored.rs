@@ -37,34 +37,18 @@ impl From<Mark> for LogId<u64> {
     }
 }
 
-impl From<Mark> for wire::LogId {
-    fn from(mark: Mark) -> Self {
-        Self {
-            term: mark.term,
-            leader: mark.leader,
-            index: mark.index,
-        }
-    }
-}
-
-impl From<wire::LogId> for Mark {
-    fn from(id: wire::LogId) -> Self {
-        Self {
-            term: id.term,
-            leader: id.leader,
-            index: id.index,
-        }
-    }
-}
-
 /// Converts a log id for a message.
 pub(crate) fn to_wire(id: LogId<u64>) -> wire::LogId {
-    Mark::from(id).into()
+    wire::LogId {
+        term: id.leader_id.term,
+        leader: id.leader_id.node_id,
+        index: id.index,
+    }
 }
 
 /// Converts a log id from a message.
 pub(crate) fn from_wire(id: wire::LogId) -> LogId<u64> {
-    Mark::from(id).into()
+    LogId::new(CommittedLeaderId::new(id.term, id.leader), id.index)
 }
 
 /// A vote of a replica.

@@ -64,7 +64,7 @@ impl BareStore {
             return Err(Error::Stopped(problem));
         }
         machine.apply(rest).await.map_err(stopped)?;
-        log.follow(machine.written());
+        log.follow(machine.written.clone());
         Ok(Self {
             log,
             machine,

@@ -25,12 +25,8 @@ pub(crate) async fn run(local: Arc<Local>) {
         let Some(level) = next_feature_level(state.meta.feature_level, known) else {
             continue;
         };
-        match propose::propose(
-            &local,
-            Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),
-        )
-        .await
-        {
+        let command = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
+        match propose::propose(&local, command).await {
             Ok(_) => tracing::info!(level, "raised the feature level of the cluster"),
             Err(error) => tracing::warn!(%error, level, "cannot raise the feature level yet"),
         }

@@ -1,6 +1,6 @@
 //! Publishes the applied state: its newest version, and a stream of changes.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use evermint_core::id::Position;
@@ -11,6 +11,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use tokio::sync::{broadcast, watch};
 
 use crate::digests::Digests;
+use crate::mutex::lock;
 
 /// Number of changes that a reader may be behind before it has to check everything.
 const BACKLOG: usize = 256;
@@ -47,8 +48,7 @@ impl Views {
 
     /// The digests of the published states.
     pub(crate) fn digests(&self) -> MutexGuard<'_, Digests> {
-        // The digests are valid after each step, so a panic elsewhere does not corrupt them.
-        self.digests.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.digests)
     }
 
     /// Publishes a version in which these records changed.
@@ -132,13 +132,18 @@ struct Reader {
 impl Reader {
     async fn next(&mut self) -> Option<Change> {
         let mut merged = match self.changes.recv().await {
-            Ok(change) => Merged::new(change),
+            Ok(change) => {
+                let (state, touched) = (change.state.clone(), Touched::Keys(Vec::new()));
+                let mut merged = Change { state, touched };
+                merge(&mut merged, change);
+                merged
+            }
             Err(broadcast::error::RecvError::Lagged(_)) => self.start_over(),
             Err(broadcast::error::RecvError::Closed) => return None,
         };
         loop {
             match self.changes.try_recv() {
-                Ok(change) => merged.add(change),
+                Ok(change) => merge(&mut merged, change),
                 Err(broadcast::error::TryRecvError::Lagged(_)) => merged = self.start_over(),
                 Err(_) => break,
             }
@@ -148,65 +153,32 @@ impl Reader {
             merged.state = self.applied.borrow().state.clone();
         }
         self.newest = merged.state.meta.position;
-        Some(merged.change())
+        Some(merged)
     }
 
     /// Skips the waiting changes, and continues with the newest state.
-    fn start_over(&mut self) -> Merged {
+    fn start_over(&mut self) -> Change {
         self.changes = self.changes.resubscribe();
         let state = self.applied.borrow().state.clone();
-        Merged { state, keys: None }
+        let touched = Touched::Everything;
+        Change { state, touched }
     }
 }
 
-/// Several changes as one.
-struct Merged {
-    state: Arc<State>,
-    /// `None` for everything.
-    keys: Option<Vec<Key>>,
-}
-
-impl Merged {
-    fn new(change: Change) -> Self {
-        let mut merged = Self {
-            state: change.state.clone(),
-            keys: Some(Vec::new()),
-        };
-        merged.add(change);
-        merged
+/// Adds `next` to the changes before it.
+fn merge(merged: &mut Change, next: Change) {
+    if next.state.meta.position >= merged.state.meta.position {
+        merged.state = next.state;
     }
-
-    fn add(&mut self, change: Change) {
-        if change.state.meta.position >= self.state.meta.position {
-            self.state = change.state;
-        }
-        match (&mut self.keys, change.touched) {
-            (Some(keys), Touched::Keys(more)) => {
-                keys.extend(more);
-                keys.sort();
-                keys.dedup();
-            }
-            (_, Touched::Everything) => self.keys = None,
-            (None, Touched::Keys(_)) => {}
-        }
-        if self
-            .keys
-            .as_ref()
-            .is_some_and(|k| k.len() > MERGED_KEYS_MAX)
-        {
-            self.keys = None;
+    if let (Touched::Keys(keys), Touched::Keys(more)) = (&mut merged.touched, next.touched) {
+        keys.extend(more);
+        keys.sort();
+        keys.dedup();
+        if keys.len() <= MERGED_KEYS_MAX {
+            return;
         }
     }
-
-    fn change(self) -> Change {
-        Change {
-            state: self.state,
-            touched: match self.keys {
-                Some(keys) => Touched::Keys(keys),
-                None => Touched::Everything,
-            },
-        }
-    }
+    merged.touched = Touched::Everything;
 }
 
 #[cfg(test)]

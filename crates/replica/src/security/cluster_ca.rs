@@ -23,8 +23,7 @@ const BEFORE: Duration = Duration::from_secs(3_600);
 /// Creates an authority: its certificate, and its private key.
 pub(super) fn draw() -> Result<(Vec<u8>, Secret), rcgen::Error> {
     let key = KeyPair::generate()?;
-    let certificate = params(SystemTime::now(), AUTHORITY, "evermint authority");
-    let mut certificate = certificate;
+    let mut certificate = params(SystemTime::now(), AUTHORITY, "evermint authority");
     certificate.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     certificate.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let certificate = certificate.self_signed(&key)?;

@@ -21,9 +21,9 @@ use crate::error::Error;
 /// Certificates from files, watched for changes as long as they are used.
 #[derive(Clone)]
 pub(crate) struct Watched {
-    server: ServerConfigs,
-    client: ClientConfigs,
-    names: CertificateNames,
+    pub(crate) server: ServerConfigs,
+    pub(crate) client: ClientConfigs,
+    pub(crate) names: CertificateNames,
     /// Hosts whose replicas may join.
     allowed: Arc<[String]>,
 }
@@ -71,14 +71,6 @@ impl Watched {
         })
     }
 
-    pub(crate) fn server(&self) -> ServerConfigs {
-        self.server.clone()
-    }
-
-    pub(crate) fn client(&self) -> ClientConfigs {
-        self.client.clone()
-    }
-
     /// Checks that a replica at `address` may join: its host has to be listed, or to be the host of a replica
     /// in `state`, whose disk may have been replaced.
     ///
@@ -101,10 +93,6 @@ impl Watched {
             "{} may not join: it is neither in peers nor in peer_allow of the replica that it asked",
             joiner.to_str()
         )))
-    }
-
-    pub(crate) fn names(&self) -> CertificateNames {
-        self.names.clone()
     }
 }
 

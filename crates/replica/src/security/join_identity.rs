@@ -4,7 +4,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use evermint_core::encoding::{decode, encode};
 use evermint_core::id::InstallationId;
@@ -64,9 +63,8 @@ impl JoinIdentity {
                 let damaged = || Damage::new(FILE, "cannot be read");
                 let stored: StoredJoinKey = decode(&bytes).map_err(|_| damaged())?;
                 let ring = keyring.without_data_keys();
-                ring.load([(DATA_KEY, &stored.wrapped)]).map_err(sealing)?;
-                let key = ring.open(&Context::JoinIdentity { installation }, &stored.key);
-                let key = key.map_err(sealing)?;
+                ring.load([(DATA_KEY, &stored.wrapped)])?;
+                let key = ring.open(&Context::JoinIdentity { installation }, &stored.key)?;
                 let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(key.expose()));
                 (key.map_err(|_| damaged())?, stored.admitted)
             }
@@ -92,13 +90,11 @@ impl JoinIdentity {
     pub(crate) fn write(&self) -> Result<(), Error> {
         let installation = self.installation;
         let ring = self.keyring.without_data_keys();
-        let wrapped = ring.first_data_key().map_err(sealing)?;
-        ring.load([(DATA_KEY, &wrapped)]).map_err(sealing)?;
+        let wrapped = ring.first_data_key()?;
+        ring.load([(DATA_KEY, &wrapped)])?;
         let key = Secret::new(self.key.serialize_der());
         let stored = StoredJoinKey {
-            key: ring
-                .seal(&Context::JoinIdentity { installation }, &key)
-                .map_err(sealing)?,
+            key: ring.seal(&Context::JoinIdentity { installation }, &key)?,
             wrapped,
             admitted: self.admitted.clone(),
         };
@@ -115,20 +111,4 @@ impl JoinIdentity {
             _ => {}
         }
     }
-}
-
-impl Admitted {
-    pub(super) fn new(certificate: Vec<u8>, authority: Vec<u8>, lifetime: Duration) -> Self {
-        let ends = SystemTime::now() + lifetime;
-        let ends = ends.duration_since(UNIX_EPOCH).unwrap_or_default();
-        Self {
-            certificate,
-            authority,
-            ends: ends.as_secs(),
-        }
-    }
-}
-
-fn sealing(error: evermint_seal::Error) -> Error {
-    Error::Config(error.to_string())
 }

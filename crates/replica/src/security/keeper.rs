@@ -2,7 +2,7 @@
 //! before its expiry. The authority's key is in the replicated state, encrypted, so every member signs its
 //! own certificate. An isolated replica, or one that was down for long, needs no help of others.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use evermint_core::admission::{ClusterCa, JoinTicket, JoinTokenId, sha256};
@@ -13,9 +13,7 @@ use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_proto::replica::v1 as wire;
 use evermint_seal::{Context, Keyring};
-use evermint_tls::{
-    ClientAuth, ClientConfigs, ServerConfigs, client_config, provider, server_config,
-};
+use evermint_tls::{ClientAuth, ClientConfigs, client_config, provider, server_config};
 use rcgen::KeyPair;
 use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -32,6 +30,7 @@ use crate::config::{BuiltInTls, Config};
 use crate::error::Error;
 use crate::identity::{DiskIdentity, Member};
 use crate::local::Local;
+use crate::mutex::lock;
 use crate::propose;
 use crate::view::Applied;
 
@@ -47,11 +46,11 @@ const ADVANCE_EVERY: Duration = Duration::from_secs(1);
 /// Certificates of the cluster's own authority.
 pub(crate) struct BuiltIn {
     keyring: Arc<Keyring>,
-    lifetime: Duration,
-    ticket: Option<JoinTicket>,
-    server: watch::Sender<Arc<ServerConfig>>,
-    client: watch::Sender<Arc<ClientConfig>>,
-    joining_client: ClientConfigs,
+    pub(crate) lifetime: Duration,
+    pub(crate) ticket: Option<JoinTicket>,
+    pub(crate) server: watch::Sender<Arc<ServerConfig>>,
+    pub(crate) client: watch::Sender<Arc<ClientConfig>>,
+    pub(crate) joining_client: ClientConfigs,
     me: OnceLock<Member>,
     join_identity: Mutex<JoinIdentity>,
     current: Mutex<Option<CurrentCertificate>>,
@@ -81,11 +80,8 @@ impl BuiltIn {
     ) -> Result<Self, Error> {
         let join_identity =
             JoinIdentity::open(&config.data_dir, &config.keyring, identity.installation)?;
-        let nobody = identity_of(
-            nobodys(&join_identity.key).map_err(unusable)?,
-            None,
-            &join_identity.key,
-        )?;
+        let certificate = nobodys(&join_identity.key).map_err(unusable)?;
+        let nobody = identity_of(certificate, None, &join_identity.key)?;
         let server = server_config(nobody, ClientAuth::None)?;
         // No authority has this digest: without its own certificate, a replica accepts no members.
         let client = client_config(Arc::new(PinnedCaVerifier::new(Some([0; 32]))), None)?;
@@ -104,36 +100,13 @@ impl BuiltIn {
         })
     }
 
-    pub(super) fn server(&self) -> ServerConfigs {
-        self.server.subscribe()
-    }
-
-    pub(super) fn client(&self) -> ClientConfigs {
-        self.client.subscribe()
-    }
-
-    pub(super) fn joining_client(&self) -> ClientConfigs {
-        self.joining_client.clone()
-    }
-
     pub(super) fn names(&self) -> Option<CertificateNames> {
         self.me.get().map(|me| CertificateNames::Ids(me.cluster))
     }
 
-    pub(super) fn lifetime(&self) -> Duration {
-        self.lifetime
-    }
-
-    pub(crate) fn ticket(&self) -> Option<&JoinTicket> {
-        self.ticket.as_ref()
-    }
-
     /// Whether the state, or the last response of the cluster, contains the data for a member's certificate.
     pub(crate) fn is_known(&self, state: &State) -> bool {
-        let join_identity = self
-            .join_identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let join_identity = lock(&self.join_identity);
         let admitted = join_identity.admitted.as_ref();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let is_good = |a: &Admitted| now.is_ok_and(|now| now.as_secs() < a.ends);
@@ -142,10 +115,7 @@ impl BuiltIn {
 
     /// Returns the certificate request of a new replica. Its key is on the disk before the request is sent.
     pub(crate) fn ask(&self) -> Result<Vec<u8>, Error> {
-        let join_identity = self
-            .join_identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let join_identity = lock(&self.join_identity);
         join_identity.write()?;
         request(&join_identity.key).map_err(unusable)
     }
@@ -156,15 +126,13 @@ impl BuiltIn {
         if Some(sha256(&answer.authority)) != expected {
             return Err("the response is not signed by the CA of the join token".to_owned());
         }
-        let mut join_identity = self
-            .join_identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        join_identity.admitted = Some(Admitted::new(
-            answer.certificate.to_vec(),
-            answer.authority.to_vec(),
-            self.lifetime,
-        ));
+        let mut join_identity = lock(&self.join_identity);
+        let ends = (SystemTime::now() + self.lifetime).duration_since(SystemTime::UNIX_EPOCH);
+        join_identity.admitted = Some(Admitted {
+            certificate: answer.certificate.to_vec(),
+            authority: answer.authority.to_vec(),
+            ends: ends.unwrap_or_default().as_secs(),
+        });
         join_identity.write().map_err(|e| e.to_string())
     }
 
@@ -172,10 +140,7 @@ impl BuiltIn {
     /// response.
     pub(crate) fn settle(&self, me: Member, state: &State) -> Result<(), Error> {
         self.me.get_or_init(|| me);
-        let join_identity = self
-            .join_identity
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let join_identity = lock(&self.join_identity);
         if state.authority.is_some() {
             join_identity.forget();
         } else if let Some(admitted) = &join_identity.admitted {
@@ -203,11 +168,9 @@ impl BuiltIn {
             let trusted = authorities.iter().map(|certificate| sha256(certificate));
             trusted.eq(current.authorities.iter().copied()) && !current.is_due(now)
         };
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if current.as_ref().is_some_and(is_good) {
+        if lock(&self.current).as_ref().is_some_and(is_good) {
             return Ok(());
         }
-        drop(current);
         let signer = self.signer(state, authority)?;
         let key = KeyPair::generate().map_err(unusable)?;
         let issued = signer.issue(me.cluster, me.replica, &key, self.lifetime);
@@ -233,7 +196,7 @@ impl BuiltIn {
         // A new replica has no certificate yet when it asks to join.
         let server = server_config(identity.clone(), ClientAuth::Optional(roots))?;
         let client = client_config(verifier, Some(identity))?;
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(CurrentCertificate {
+        *lock(&self.current) = Some(CurrentCertificate {
             authorities: authorities.iter().map(|a| sha256(a)).collect(),
             since: SystemTime::now(),
             ends: issued.ends,
@@ -245,11 +208,10 @@ impl BuiltIn {
     }
 
     fn signer(&self, state: &State, authority: &ClusterCa) -> Result<CaSigner, Error> {
-        let sealed = |e: evermint_seal::Error| Error::Config(e.to_string());
         let keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
-        self.keyring.load(keys).map_err(sealed)?;
+        self.keyring.load(keys)?;
         let key = self.keyring.open(&Context::ClusterCa, &authority.key);
-        CaSigner::new(&authority.certificate, &key.map_err(sealed)?).map_err(unusable)
+        CaSigner::new(&authority.certificate, &key?).map_err(unusable)
     }
 
     /// Checks the certificate request of a new replica.
@@ -326,10 +288,9 @@ impl BuiltIn {
     }
 
     fn seal(&self, state: &State, key: &Secret) -> Result<evermint_core::secret::Sealed, Error> {
-        let sealed = |e: evermint_seal::Error| Error::Config(e.to_string());
         let keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
-        self.keyring.load(keys).map_err(sealed)?;
-        self.keyring.seal(&Context::ClusterCa, key).map_err(sealed)
+        self.keyring.load(keys)?;
+        Ok(self.keyring.seal(&Context::ClusterCa, key)?)
     }
 }
 
@@ -388,12 +349,8 @@ pub(crate) async fn advance(local: Arc<Local>) {
             continue;
         }
         let position = change.position;
-        match propose::propose(
-            &local,
-            Command::AdvanceClusterCa(AdvanceClusterCa { position }),
-        )
-        .await
-        {
+        let command = Command::AdvanceClusterCa(AdvanceClusterCa { position });
+        match propose::propose(&local, command).await {
             Ok(_) => tracing::info!("the change to another certificate authority continues"),
             Err(error) => tracing::warn!(%error, "cannot change the certificate authority yet"),
         }
@@ -405,10 +362,8 @@ fn identity_of(
     authority: Option<&CertificateDer<'static>>,
     key: &KeyPair,
 ) -> Result<Arc<CertifiedKey>, Error> {
-    let chain = [certificate]
-        .into_iter()
-        .chain(authority.cloned())
-        .collect();
+    let mut chain = vec![certificate];
+    chain.extend(authority.cloned());
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let identity = CertifiedKey::from_der(chain, key, &provider());
     Ok(Arc::new(identity.map_err(evermint_tls::Error::from)?))

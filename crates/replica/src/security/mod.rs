@@ -65,8 +65,8 @@ impl Security {
     pub(crate) fn server(&self) -> Option<ServerConfigs> {
         match self {
             Self::Plain => None,
-            Self::Files(files) => Some(files.server()),
-            Self::BuiltIn(built_in) => Some(built_in.server()),
+            Self::Files(files) => Some(files.server.clone()),
+            Self::BuiltIn(built_in) => Some(built_in.server.subscribe()),
         }
     }
 
@@ -74,8 +74,8 @@ impl Security {
     pub(crate) fn client(&self) -> Option<ClientConfigs> {
         match self {
             Self::Plain => None,
-            Self::Files(files) => Some(files.client()),
-            Self::BuiltIn(built_in) => Some(built_in.client()),
+            Self::Files(files) => Some(files.client.clone()),
+            Self::BuiltIn(built_in) => Some(built_in.client.subscribe()),
         }
     }
 
@@ -83,8 +83,8 @@ impl Security {
     pub(crate) fn joining_client(&self) -> Option<ClientConfigs> {
         match self {
             Self::Plain => None,
-            Self::Files(files) => Some(files.client()),
-            Self::BuiltIn(built_in) => Some(built_in.joining_client()),
+            Self::Files(files) => Some(files.client.clone()),
+            Self::BuiltIn(built_in) => Some(built_in.joining_client.clone()),
         }
     }
 
@@ -100,7 +100,7 @@ impl Security {
     pub(crate) fn names(&self) -> Option<CertificateNames> {
         match self {
             Self::Plain => None,
-            Self::Files(files) => Some(files.names()),
+            Self::Files(files) => Some(files.names.clone()),
             Self::BuiltIn(built_in) => built_in.names(),
         }
     }
@@ -110,7 +110,7 @@ impl Security {
         match self {
             Self::Plain => None,
             Self::Files(_) => Some(FILES_CONNECTION),
-            Self::BuiltIn(built_in) => Some(built_in.lifetime() / 4),
+            Self::BuiltIn(built_in) => Some(built_in.lifetime / 4),
         }
     }
 }
