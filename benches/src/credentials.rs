@@ -31,15 +31,15 @@ use crate::cluster::{Cluster, MEMBERS, evermint};
 use crate::measure::say;
 use crate::sandbox::{SANDBOX, read};
 
-/// Credentials of each provider.
-const PER_PROVIDER: usize = 10;
+/// Credentials of each provider. Their client id is the number of the provider.
+pub(crate) const PER_PROVIDER: usize = 10;
 const TOKEN_BYTES: usize = 900;
 /// The lifetime of all tokens.
 pub(crate) const LIFETIME: Duration = Duration::from_secs(50 * 60);
 /// How long a start may take.
 const START: Duration = Duration::from_secs(120);
 /// The time in which CPU time is measured.
-const QUIET: Duration = Duration::from_secs(15);
+const QUIET: Duration = Duration::from_secs(10);
 
 /// The credentials of a cluster.
 pub(crate) struct Population {
@@ -52,7 +52,43 @@ pub(crate) struct Population {
     pub(crate) token_urls: Vec<String>,
 }
 
+/// The resources of one replica.
+struct Footprint {
+    /// Resident memory in KiB.
+    memory: f64,
+    cores: f64,
+    /// The time from its start to its first read; `None` without a quorum.
+    first_read: Option<Duration>,
+}
+
+/// A replica also needs memory for the program, caches and the audit trail. So the memory for each credential is the
+/// difference to a cluster with a quarter of the credentials.
 pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
+    say(format_args!(
+        "\n{count} credentials with tokens of {TOKEN_BYTES} bytes and {LIFETIME:?}, none of them due"
+    ));
+    let (small, large) = (footprints(count / 4).await?, footprints(count).await?);
+    say("owner of  to first read      CPU     memory  =   fixed  + for each credential");
+    for (n, share) in ["all", "a third", "none"].into_iter().enumerate() {
+        let Footprint {
+            memory,
+            cores,
+            first_read,
+        } = large[n];
+        let each = (memory - small[n].memory) / (count - count / 4) as f64;
+        say(format_args!(
+            "{share:<8}  {:>13}  {:>5.1} %  {:>5.0} MiB  {:>5.0} MiB  {each:>5.2} KiB",
+            first_read.map_or("-".to_owned(), |time| format!("{time:.1?}")),
+            cores * 100.0,
+            memory / 1024.0,
+            (memory - each * count as f64) / 1024.0,
+        ));
+    }
+    Ok(())
+}
+
+/// Measures a replica that owns all credentials, a third of them, and none.
+async fn footprints(count: usize) -> anyhow::Result<[Footprint; 3]> {
     let mut cluster = Cluster::new_evermint(&[])?;
     let population = Population {
         count,
@@ -61,23 +97,22 @@ pub(crate) async fn run(count: usize) -> anyhow::Result<()> {
         token_urls: vec!["https://issuer.example/token".to_owned()],
     };
     restore(&cluster, &population).await?;
-    say(format_args!(
-        "\n{count} credentials with tokens of {TOKEN_BYTES} bytes and {LIFETIME:?}, none of them due"
-    ));
-    say("                                  to first read     memory  per credential      CPU");
-    let started = start(&mut cluster, 0).await?;
-    sleep(QUIET).await;
-    row("one replica, owner of all", started, &cluster, (0, count)).await?;
+    let first_read = start(&mut cluster, 0).await?;
+    let all = footprint(&cluster, 0, Some(first_read)).await?;
     for n in 1..MEMBERS {
         start(&mut cluster, n).await?;
     }
     cluster.settle().await?;
-    sleep(QUIET).await;
     cluster.members[1].kill();
-    let started = start(&mut cluster, 1).await?;
+    let first_read = start(&mut cluster, 1).await?;
     cluster.settle().await?;
-    sleep(QUIET).await;
-    row("one of three, started again", started, &cluster, (1, count)).await
+    let third = footprint(&cluster, 1, Some(first_read)).await?;
+    // Without a quorum, a replica loads the whole state and gets no shards.
+    for member in &mut cluster.members {
+        member.kill();
+    }
+    cluster.members[1].start()?;
+    Ok([all, third, footprint(&cluster, 1, None).await?])
 }
 
 /// Starts a replica, and gives the time until it answers the first read.
@@ -96,25 +131,20 @@ pub(crate) async fn start(cluster: &mut Cluster, n: usize) -> anyhow::Result<Dur
     }
 }
 
-async fn row(
-    what: &str,
-    started: Duration,
+async fn footprint(
     cluster: &Cluster,
-    (n, count): (usize, usize),
-) -> anyhow::Result<()> {
+    n: usize,
+    first_read: Option<Duration>,
+) -> anyhow::Result<Footprint> {
     let process = cluster.members[n].process.as_ref().context("it runs")?;
+    sleep(QUIET).await;
     let before = process.cpu()?;
     sleep(QUIET).await;
-    let cpu = (process.cpu()? - before).as_secs_f64() / QUIET.as_secs_f64();
-    let memory = process.memory()? as f64;
-    say(format_args!(
-        "{what:<34} {:>10.1} s  {:>5.0} MiB  {:>10.1} KiB  {:>5.1} %",
-        started.as_secs_f64(),
-        memory / f64::from(1 << 20),
-        memory / 1024.0 / count as f64,
-        cpu * 100.0,
-    ));
-    Ok(())
+    Ok(Footprint {
+        cores: (process.cpu()? - before).as_secs_f64() / QUIET.as_secs_f64(),
+        memory: process.memory()? as f64 / 1024.0,
+        first_read,
+    })
 }
 
 /// Restores the first replica from a backup with these credentials.
@@ -174,7 +204,7 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
             let context = Context::material(&credential, "client_secret");
             let secret = keyring.seal(&context, &Secret::new(vec![b's'; 40]))?;
             let mut config = RefreshConfig::new(Strategy::OAuth2ClientCredentials, url);
-            let client = ("client_id".to_owned(), "bench".to_owned());
+            let client = ("client_id".to_owned(), provider.to_string());
             config.material.extend([client]);
             let refresh = NewRefresh {
                 config,

@@ -50,6 +50,9 @@ struct Args {
     /// Credentials of the largest cluster.
     #[arg(long, default_value_t = 100_000)]
     credentials: usize,
+    /// Requests per second from one replica to one issuer, in `outage` and `soak`.
+    #[arg(long, default_value_t = 100)]
+    issuer_rate: usize,
     /// Duration of `soak`.
     #[arg(long, default_value_t = 60)]
     minutes: u64,
@@ -139,10 +142,15 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         credentials::run(args.credentials).await?;
     }
     if args.which.contains(&Which::Soak) {
-        soak::run(args.credentials, Duration::from_secs(60 * args.minutes)).await?;
+        soak::run(
+            args.credentials,
+            args.issuer_rate,
+            Duration::from_secs(60 * args.minutes),
+        )
+        .await?;
     }
     if wanted(Which::Outage) {
-        outage::run(args.credentials).await?;
+        outage::run(args.credentials, args.issuer_rate).await?;
     }
     Ok(())
 }

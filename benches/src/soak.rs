@@ -12,7 +12,7 @@ use crate::outage::{Answers, cluster, good_issuer};
 /// Lines of the report.
 const ROWS: u32 = 12;
 
-pub(crate) async fn run(count: usize, time: Duration) -> anyhow::Result<()> {
+pub(crate) async fn run(count: usize, rate: usize, time: Duration) -> anyhow::Result<()> {
     let answers = Answers::default();
     let population = Population {
         count,
@@ -21,7 +21,7 @@ pub(crate) async fn run(count: usize, time: Duration) -> anyhow::Result<()> {
         spread: LIFETIME * 3 / 4,
         token_urls: vec![good_issuer(answers.clone()).await?],
     };
-    let cluster = cluster(&population).await?;
+    let cluster = cluster(&population, rate).await?;
     say(format_args!(
         "\n{count} credentials with tokens of {LIFETIME:?}; the largest of three replicas"
     ));
