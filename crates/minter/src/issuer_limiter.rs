@@ -72,6 +72,9 @@ impl IssuerLimiters {
 /// Longest wait for a slot before [`IssuerLimiter::admit`] looks at the circuit breaker again.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
+/// At the rate limit, mints are admitted in groups with this interval.
+const GROUP_DELAY: Duration = Duration::from_millis(50);
+
 /// Limits the requests to one issuer.
 #[derive(Debug)]
 pub(crate) struct IssuerLimiter {
@@ -108,6 +111,10 @@ impl IssuerLimiter {
     /// mint tests it, and the others wait.
     pub(crate) async fn admit(self: Arc<Self>, needed_by: UnixMs) -> IssuerPermit {
         let _turn = self.queue.wait(needed_by).await;
+        let delay = locked(&self.rate).group_delay(Instant::now());
+        if let Some(delay) = delay {
+            sleep(delay).await;
+        }
         loop {
             match Arc::clone(&self).enter(WAIT_MAX).await {
                 Ok(permit) => return permit,
@@ -224,6 +231,11 @@ impl RateLimit {
             burst: Duration::from_secs(1).saturating_sub(interval),
             next: None,
         }
+    }
+
+    /// At the limit, the time after which several slots are free. Mints that start together share messages and syncs.
+    fn group_delay(&self, now: Instant) -> Option<Duration> {
+        (self.next? > now + self.burst).then_some(GROUP_DELAY.min(self.burst))
     }
 
     /// Reserves the next slot and returns the time to wait for it.

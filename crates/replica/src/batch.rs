@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
-use evermint_core::command::{Answer, Batch, Proposal};
+use evermint_core::command::{Answer, Batch, Command, Proposal};
 use evermint_core::encoding::encoded_len;
 use openraft::ServerState;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, timeout_at};
 
 use crate::raft::{Raft, TypeConfig};
 use crate::stamp::Stamper;
@@ -27,6 +29,13 @@ pub(crate) const WAITING_MAX: usize = 4_096;
 
 /// Maximum number of unfinished entries: while one is synced, the next one fills.
 const IN_FLIGHT_MAX: usize = 2;
+
+/// Minimum time between two small entries with mint commands only. An entry costs far more CPU time than a command in
+/// it, and a token is replaced long before it expires.
+const LINGER: Duration = Duration::from_millis(20);
+
+/// An entry with this number of proposals does not wait for more.
+const LINGER_PROPOSALS_MAX: usize = 16;
 
 /// Why a proposal has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -98,6 +107,7 @@ async fn gather(
 ) {
     let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     let mut held: Option<Waiting> = None;
+    let mut linger_until = Instant::now();
     while let Ok(slot) = slots.clone().acquire_owned().await {
         let first = match held.take() {
             Some(first) => first,
@@ -109,7 +119,7 @@ async fn gather(
         let mut bytes = first.bytes;
         let mut batch = vec![first];
         while batch.len() < PROPOSALS_MAX
-            && let Ok(next) = queue.try_recv()
+            && let Some(next) = next_proposal(&mut queue, &batch, linger_until).await
         {
             if bytes + next.bytes > BATCH_BYTES {
                 held = Some(next);
@@ -118,6 +128,7 @@ async fn gather(
             bytes += next.bytes;
             batch.push(next);
         }
+        linger_until = Instant::now() + LINGER;
         // A caller that has stopped waiting may have asked another replica.
         batch.retain(|waiting| !waiting.answer.is_closed());
         if batch.is_empty() {
@@ -141,6 +152,30 @@ async fn gather(
             drop(slot);
         });
     }
+}
+
+/// The next proposal for `batch`. Only a small batch of mint commands waits for one.
+async fn next_proposal(
+    queue: &mut mpsc::Receiver<Waiting>,
+    batch: &[Waiting],
+    linger_until: Instant,
+) -> Option<Waiting> {
+    if let Ok(next) = queue.try_recv() {
+        return Some(next);
+    }
+    let is_mint = |waiting: &Waiting| {
+        matches!(
+            waiting.proposal.command,
+            Command::GrantTicket(_) | Command::CommitMint(_)
+        )
+    };
+    if batch.len() >= LINGER_PROPOSALS_MAX
+        || !batch.iter().all(is_mint)
+        || Instant::now() >= linger_until
+    {
+        return None;
+    }
+    timeout_at(linger_until, queue.recv()).await.ok()?
 }
 
 fn leads(raft: &Raft) -> bool {
@@ -185,5 +220,61 @@ type Answers = Vec<oneshot::Sender<Result<Answer, Rejection>>>;
 fn answer_all(answers: Answers, rejection: &Rejection) {
     for answer in answers {
         drop(answer.send(Err(rejection.clone())));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use evermint_core::command::{CommitMint, RaiseFeatureLevel};
+    use evermint_core::id::{CredentialId, ProviderId, RequestId, TicketId};
+    use evermint_core::mint::SealedMint;
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    fn waiting(command: Command) -> Waiting {
+        Waiting {
+            proposal: Proposal {
+                request: RequestId(1),
+                by: None,
+                command,
+            },
+            bytes: 0,
+            answer: oneshot::channel().0,
+        }
+    }
+
+    fn mint() -> Waiting {
+        waiting(Command::CommitMint(CommitMint {
+            credential: CredentialId {
+                provider: ProviderId(1),
+                key: "TOKEN".parse().unwrap(),
+            },
+            ticket: TicketId(1),
+            mint: SealedMint {
+                outputs: BTreeMap::new(),
+                lifetime_ms: None,
+                new_material: BTreeMap::new(),
+                material_lifetimes_ms: BTreeMap::new(),
+            },
+        }))
+    }
+
+    #[tokio::test]
+    async fn only_a_small_batch_of_mints_soon_after_an_entry_waits() {
+        let (_sender, mut queue) = mpsc::channel(1);
+        let mut waits = |batch: &[Waiting], until| {
+            next_proposal(&mut queue, batch, until)
+                .now_or_never()
+                .is_none()
+        };
+        let later = Instant::now() + Duration::from_secs(600);
+        assert!(waits(&[mint()], later));
+        assert!(!waits(&[mint()], Instant::now()));
+        assert!(!waits(&[(); LINGER_PROPOSALS_MAX].map(|()| mint()), later));
+        let other = waiting(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 1 }));
+        assert!(!waits(&[mint(), other], later));
     }
 }
