@@ -152,10 +152,9 @@ impl PlacementState {
         change: Change,
     ) -> Result<(), ActorProcessingErr> {
         let Touched::Keys(keys) = change.touched else {
-            self.reconcile(myself, &change.state).await?;
-            self.look_at_everything(&change.state, |_| true);
             self.tell_all();
-            return Ok(());
+            self.look_at_everything(&change.state, |shard| self.shards.contains_key(&shard));
+            return self.reconcile(myself, &change.state).await;
         };
         let moved: BTreeSet<ShardId> = keys
             .iter()
@@ -165,10 +164,18 @@ impl PlacementState {
             })
             .collect();
         if !moved.is_empty() {
+            let mut returned = BTreeSet::new();
+            for (id, shard) in self.shards.iter().filter(|(id, _)| moved.contains(id)) {
+                drop(shard.cast(ShardMsg::LookAll));
+                // A shard may return while its actor still finishes a mint; the other actors have stopped.
+                if self.app.owns(&change.state, *id) {
+                    returned.insert(*id);
+                }
+            }
+            if !returned.is_empty() {
+                self.look_at_everything(&change.state, |shard| returned.contains(&shard));
+            }
             self.reconcile(myself, &change.state).await?;
-            self.tell_all();
-            // A shard may return while its actor still finishes a mint; the other actors have stopped.
-            self.look_at_everything(&change.state, |shard| moved.contains(&shard));
         }
         let shards = change.state.settings().shards;
         for key in keys {
@@ -188,7 +195,7 @@ impl PlacementState {
         myself: &ActorRef<PlacementMsg>,
         state: &State,
     ) -> Result<(), ActorProcessingErr> {
-        let mut started = Vec::new();
+        let mut started = BTreeSet::new();
         for shard in state.shards.keys() {
             if !self.shards.contains_key(shard) && self.app.owns(state, *shard) {
                 let arguments = (Arc::clone(&self.app), *shard);
@@ -197,7 +204,7 @@ impl PlacementState {
                     ShardActor::spawn_linked(None, ShardActor, arguments, cell).await?;
                 self.names.insert(child.get_id(), *shard);
                 self.shards.insert(*shard, child);
-                started.push(*shard);
+                started.insert(*shard);
             }
         }
         if !started.is_empty() {
