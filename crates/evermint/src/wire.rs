@@ -17,7 +17,7 @@ mod port;
 pub mod restart;
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
@@ -29,6 +29,7 @@ use evermint_replica::{Node, SystemClock};
 use evermint_seal::Keyring;
 use futures::FutureExt as _;
 use tokio::net::TcpListener;
+use tokio::runtime::{self, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -50,6 +51,13 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
 const JOURNAL: &str = "journal";
 /// The directory of unreadable issuer responses.
 const RESPONSES: &str = "responses";
+
+/// Runs the API on its own threads, so that reads do not queue behind thousands of actors or a write to sled. It is
+/// never stopped: connections to other replicas that a call has opened are still needed during the shutdown.
+static API_RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    let mut builder = runtime::Builder::new_multi_thread();
+    builder.thread_name("evermint-api").enable_all().build()
+});
 
 /// Owns the tasks and servers of one `evermint serve` process.
 pub struct RunningReplica {
@@ -110,6 +118,9 @@ impl RunningReplica {
             .await
             .map_err(|error| busy("clients", settings.api_listen, &error))?;
         let api_addr = listener.local_addr().context("the API's address")?;
+        let api_runtime = API_RUNTIME
+            .as_ref()
+            .context("cannot start the threads of the API")?;
 
         let journal_dir = settings.data_dir.join(JOURNAL);
         if Node::is_new(&settings.data_dir) {
@@ -221,18 +232,21 @@ impl RunningReplica {
         };
         let token = admin.as_ref().map(AdminTokenFile::token);
         let gateway = config::gateway(&settings, token, local);
-        let server = evermint_gateway::serve(listener, ports, gateway, stop.clone());
         if let Some(admin) = admin {
             let follow = admin.follow(stop.clone()).map(|()| Ok(true));
             parts.spawn(part("the admin token", follow));
         }
-        let killed = kill.clone();
-        parts.spawn(part("the API", async move {
+        let (stopped, killed) = (stop.clone(), kill.clone());
+        let api = part("the API", async move {
+            // Moves the socket to the runtime of this task.
+            let listener = TcpListener::from_std(listener.into_std()?)?;
+            let server = evermint_gateway::serve(listener, ports, gateway, stopped);
             tokio::select! {
                 served = server => served.map(|()| true).map_err(anyhow::Error::from),
                 () = killed.cancelled() => Ok(true),
             }
-        }));
+        });
+        parts.spawn_on(api, api_runtime.handle());
         Ok(Self {
             api_addr,
             admin_addr: probes.address(),
