@@ -178,7 +178,7 @@ fn order(
     Ok(MintOrder {
         credential: credential.id.clone(),
         ticket: task.ticket,
-        config: refresh.config.clone(),
+        config: refresh.config.as_ref().clone(),
         secrets,
         deadline: Arc::new(deadline),
     })

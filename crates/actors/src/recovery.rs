@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{AbandonTicket, Command, CommitMint, Done};
-use evermint_core::credential::Phase;
 use evermint_core::id::CredentialId;
 use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
@@ -104,11 +103,7 @@ impl Actor for RecoveryActor {
 fn affected(app: &AppState, change: &Change) -> Vec<CredentialId> {
     let is_affected = |id: &&CredentialId| {
         let earlier = change.state.credentials.get(*id).is_some_and(|credential| {
-            let open = match &credential.phase {
-                Phase::Idle => None,
-                Phase::Ticketed(ticket) => Some(ticket),
-                Phase::InDoubt(doubt) => Some(&doubt.ticket),
-            };
+            let open = credential.open_ticket();
             open.is_some_and(|t| t.owner == app.me.replica && t.session != app.me.session)
         });
         earlier || app.journal.has(id) || app.responses.get(id).is_some()

@@ -1,21 +1,26 @@
 //! Credentials: values, refresh configuration, and the state of their mints.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::encoding;
 use crate::id::{
     Attempt, AuthorizationEpoch, CredentialId, CredentialKey, Generation, Position, ReplicaId,
     SessionId, ShardEpoch, ShardId, TicketId, Workspace,
 };
+use crate::intern::Interner;
 use crate::refresh::ADVISORY_MAX_MS;
 use crate::secret::Sealed;
+use crate::small_map::SmallMap;
 use crate::strategy::{ReplayPolicy, Strategy};
 use crate::time::UnixMs;
 
 /// One key of a provider. Its value is static without a [`Refresh`], and minted with one.
+///
+/// Each replica has all credentials in memory, so the parts that are usually absent are boxed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Credential {
     /// The unique id.
@@ -45,7 +50,7 @@ pub struct Credential {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Value {
     /// The sealed outputs by environment variable. A token has one output, an AWS STS session three.
-    pub outputs: BTreeMap<CredentialKey, Sealed>,
+    pub outputs: SmallMap<CredentialKey, Sealed>,
     /// The timestamp of the ticket's grant. The lifetime starts here.
     pub issued_at: UnixMs,
     /// The expiry; `None` for a static value without one.
@@ -70,9 +75,11 @@ impl Value {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refresh {
     /// The operator's configuration.
-    pub config: RefreshConfig,
+    #[serde(serialize_with = "RefreshConfig::serialize")]
+    #[serde(deserialize_with = "RefreshConfig::deserialize_interned")]
+    pub config: Arc<RefreshConfig>,
     /// Sealed secret material by name. A rotated refresh token replaces the previous one.
-    pub material: BTreeMap<String, Sealed>,
+    pub material: SmallMap<String, Sealed>,
     /// The epoch of the configuration. Tickets of other epochs are void.
     pub epoch: AuthorizationEpoch,
     /// The time of the next mint.
@@ -88,11 +95,11 @@ pub struct Refresh {
     /// The time of the last committed mint.
     pub last_mint_at: Option<UnixMs>,
     /// A mint with unknown outcome. The status names it if the grant turns out to be invalid.
-    pub lost: Option<LostMint>,
+    pub lost: Option<Box<LostMint>>,
     /// The expiry of material, as reported by the issuer with the last mint.
     pub learned_expiries: BTreeMap<String, LearnedExpiry>,
     /// A value that will be revoked after its replacement.
-    pub pending_revocation: Option<PendingRevocation>,
+    pub pending_revocation: Option<Box<PendingRevocation>>,
     /// The number of failed mints since the last one that has an audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub unrecorded: u32,
@@ -121,7 +128,7 @@ pub struct PendingRevocation {
 }
 
 /// The public part of a refresh configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RefreshConfig {
     /// The minting strategy.
     pub strategy: Strategy,
@@ -171,6 +178,16 @@ impl RefreshConfig {
             max_lifetime_ms: None,
         }
     }
+
+    /// Shares the memory with equal configurations, such as those of the users of one OAuth app.
+    pub(crate) fn interned(self) -> Arc<Self> {
+        static CONFIGS: LazyLock<Interner<RefreshConfig>> = LazyLock::new(Interner::new);
+        CONFIGS.intern(Arc::new(self))
+    }
+
+    fn deserialize_interned<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<Self>, D::Error> {
+        Self::deserialize(from).map(Self::interned)
+    }
 }
 
 /// The state of a credential's mint.
@@ -179,9 +196,9 @@ pub enum Phase {
     /// No mint is running.
     Idle,
     /// One replica has the right to mint.
-    Ticketed(Ticket),
+    Ticketed(Box<Ticket>),
     /// A mint ended without a known outcome.
-    InDoubt(Doubt),
+    InDoubt(Box<Doubt>),
 }
 
 /// The replicated, exclusive right to run one mint.
@@ -393,6 +410,15 @@ impl Credential {
         match &self.phase {
             Phase::Ticketed(ticket) => Some(ticket),
             Phase::Idle | Phase::InDoubt(_) => None,
+        }
+    }
+
+    /// The ticket of a mint that is running or in doubt.
+    pub fn open_ticket(&self) -> Option<&Ticket> {
+        match &self.phase {
+            Phase::Ticketed(ticket) => Some(ticket),
+            Phase::InDoubt(doubt) => Some(&doubt.ticket),
+            Phase::Idle => None,
         }
     }
 

@@ -8,7 +8,6 @@ use crate::command::{
     AbandonTicket, ClaimRevocation, Command, CommitMint, FailMint, GrantTicket, Proposal,
     RecordDeniedCalls,
 };
-use crate::credential::Phase;
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::state::State;
 
@@ -167,10 +166,6 @@ pub fn admit(
 /// The replica that got `ticket`, if the state still knows the ticket.
 fn holder(state: &State, credential: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
     let credential = state.credentials.get(credential)?;
-    let known = match &credential.phase {
-        Phase::Ticketed(known) => known,
-        Phase::InDoubt(doubt) => &doubt.ticket,
-        Phase::Idle => return None,
-    };
+    let known = credential.open_ticket()?;
     (known.id == ticket).then_some(known.owner)
 }

@@ -2,10 +2,14 @@
 
 use std::fmt;
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use derive_more::Display;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+use crate::intern::Interner;
+
+static NAMES: LazyLock<Interner<str>> = LazyLock::new(Interner::new);
 
 /// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -37,9 +41,15 @@ pub enum NameError {
 macro_rules! name {
     ($(#[$doc:meta])* $type:ident, max $max:expr, first $first:expr, rest $rest:expr, $allowed:expr $(, except $forbidden:path)?) => {
         $(#[$doc])*
-        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
-        #[serde(try_from = "String")]
+        #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub struct $type(Arc<str>);
+
+        impl<'de> Deserialize<'de> for $type {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let name = Self::new(String::deserialize(deserializer)?).map_err(de::Error::custom)?;
+                Ok(Self(NAMES.intern(name.0)))
+            }
+        }
 
         impl Serialize for $type {
             fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

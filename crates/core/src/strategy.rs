@@ -129,7 +129,7 @@ impl FromStr for Strategy {
 
 /// Whether an issuer accepts a refresh token that was already used. Determines how a mint with unknown outcome is
 /// retried.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ReplayPolicy {
     /// The old token stays valid (Google, Microsoft): retry immediately.
     Safe,

@@ -321,7 +321,7 @@ fn a_static_value_is_not_shown_to_an_issuer_that_never_gave_it() {
     // The current configuration has not minted anything yet.
     w.done(Command::ConfigureRefresh(ConfigureRefresh {
         credential: token(),
-        config: w.token().refresh.as_ref().unwrap().config.clone(),
+        config: w.token().refresh.as_ref().unwrap().config.as_ref().clone(),
         material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-9"))]),
         expires_at: None,
     }));
@@ -337,8 +337,8 @@ fn only_so_many_ends_are_remembered() {
     for _ in 0..ENDED_MAX + 3 {
         w.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
-            config: refresh.config.clone(),
-            material: refresh.material.clone(),
+            config: refresh.config.as_ref().clone(),
+            material: refresh.material.clone().into(),
             expires_at: None,
         }));
         w.done(revoke());

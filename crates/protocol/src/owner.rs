@@ -201,7 +201,7 @@ impl Facts {
 
     /// Whether the outcome of `ticket` is still open.
     fn is_open(&self, ticket: TicketId) -> bool {
-        let open = self.credential.as_deref().and_then(recovery::open_ticket);
+        let open = self.credential.as_deref().and_then(Credential::open_ticket);
         open.is_some_and(|t| t.id == ticket)
     }
 }
@@ -495,7 +495,7 @@ impl Owner {
     /// The outcome of an open ticket of this replica for which no mint is running.
     fn unsettled(&self, facts: &Facts) -> Option<(TicketId, Command)> {
         let credential = facts.credential.as_deref()?;
-        let ticket = recovery::open_ticket(credential)?.id;
+        let ticket = credential.open_ticket()?.id;
         let end = recovery::settle(credential, self.journal.as_ref(), self.me)?;
         Some((ticket, end))
     }

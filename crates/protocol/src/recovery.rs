@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use evermint_core::command::{AbandonTicket, Command};
-use evermint_core::credential::{Credential, Phase, Ticket};
+use evermint_core::credential::Credential;
 use evermint_core::id::{CredentialId, Position, TicketId};
 use evermint_core::state::State;
 
@@ -59,7 +59,7 @@ pub fn recover_one(
     me: Identity,
 ) -> Recovery {
     let credential = state.credentials.get(id).map(AsRef::as_ref);
-    let open = credential.and_then(open_ticket);
+    let open = credential.and_then(Credential::open_ticket);
     let mut todo = Recovery::default();
     if let Some(credential) = credential
         && open.is_some_and(|ticket| ticket.session != me.session)
@@ -91,7 +91,7 @@ pub(crate) fn settle(
     entry: Option<&JournalEntry>,
     me: Identity,
 ) -> Option<Command> {
-    let ticket = open_ticket(credential)?;
+    let ticket = credential.open_ticket()?;
     if ticket.owner != me.replica {
         return None;
     }
@@ -107,19 +107,12 @@ pub(crate) fn settle(
     }
 }
 
-/// The ticket without an outcome: the current one, or the one in doubt.
-pub(crate) fn open_ticket(credential: &Credential) -> Option<&Ticket> {
-    match &credential.phase {
-        Phase::Idle => None,
-        Phase::Ticketed(ticket) => Some(ticket),
-        Phase::InDoubt(doubt) => Some(&doubt.ticket),
-    }
-}
-
 /// Whether this session of this replica can settle the credential's open ticket. No other process can,
 /// no matter who owns the shard.
 pub fn can_settle(credential: &Credential, entry: Option<&JournalEntry>, me: Identity) -> bool {
-    open_ticket(credential).is_some_and(|ticket| ticket.session == me.session)
+    credential
+        .open_ticket()
+        .is_some_and(|ticket| ticket.session == me.session)
         && settle(credential, entry, me).is_some()
 }
 
@@ -132,6 +125,6 @@ pub fn is_settled(
 ) -> bool {
     position >= entry.granted
         && credential
-            .and_then(open_ticket)
+            .and_then(Credential::open_ticket)
             .is_none_or(|open| open.id != entry.ticket)
 }

@@ -183,11 +183,7 @@ impl World {
     /// G3: a committed value is the issuer's response for its ticket.
     fn check_commit(&mut self, was: &Credential, is: &Credential) {
         self.coverage.note("mints committed");
-        let open = match &was.phase {
-            Phase::Ticketed(ticket) => Some(ticket),
-            Phase::InDoubt(doubt) => Some(&doubt.ticket),
-            Phase::Idle => None,
-        };
+        let open = was.open_ticket();
         let Some(ticket) = open.filter(|t| t.attempt == was.attempt) else {
             return self.broken("G3", format!("{}: committed without a ticket", is.id));
         };

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use evermint_core::command::{Answer, Command, GrantTicket};
-use evermint_core::credential::Phase;
 use evermint_core::id::{CredentialId, RequestId, TicketId};
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
 use evermint_core::port::ProposeError;
@@ -77,11 +76,7 @@ impl World {
             return;
         };
         let facts = Facts::of(&replica.state, id, me);
-        let open = match facts.credential.as_ref().map(|c| &c.phase) {
-            Some(Phase::Ticketed(ticket)) => Some(ticket),
-            Some(Phase::InDoubt(doubt)) => Some(&doubt.ticket),
-            Some(Phase::Idle) | None => None,
-        };
+        let open = facts.credential.as_ref().and_then(|c| c.open_ticket());
         let needed = facts.owned.is_some() || open.is_some_and(|t| t.session == me.session);
         let writing = replica.writes.iter().any(|e| e.credential == *id);
         if needed && !writing && !replica.shells.contains_key(id) {

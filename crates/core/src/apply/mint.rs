@@ -98,7 +98,7 @@ impl Tx<'_> {
         // This ticket fulfils an earlier request to rotate. A request during the ticket stays open.
         refresh.due_reason = Reason::Retry;
         credential.attempt = credential.attempt.next();
-        credential.phase = Phase::Ticketed(Ticket {
+        credential.phase = Phase::Ticketed(Box::new(Ticket {
             id: command.ticket,
             attempt: credential.attempt,
             owner: command.owner,
@@ -108,7 +108,7 @@ impl Tx<'_> {
             reason: command.reason,
             granted_at,
             ttl_ms: settings.ticket_ttl_ms,
-        });
+        }));
         let attempt = credential.attempt;
         self.put_credential(credential);
         Ok(Done::Granted { attempt })
@@ -139,7 +139,7 @@ impl Tx<'_> {
         let generation = credential.generation.next();
         credential.generation = generation;
         let old = credential.value.replace(Value {
-            outputs: mint.outputs.clone(),
+            outputs: mint.outputs.clone().into(),
             issued_at: ticket.granted_at,
             expires_at: Some(ticket.granted_at + Duration::from_millis(lifetime)),
             expires_by_date: false,
@@ -152,9 +152,7 @@ impl Tx<'_> {
             ticket: ticket.id,
             end: TicketEnd::Committed(generation),
         });
-        for (name, sealed) in &mint.new_material {
-            refresh.material.insert(name.clone(), sealed.clone());
-        }
+        refresh.material.extend(mint.new_material.clone());
         let sent_at = self.state.date(ticket.granted_at);
         let last_mint_at = refresh.last_mint_at.map(|at| self.state.date(at));
         material_expiry::learn(&mut refresh.learned_expiries, sent_at, last_mint_at, mint);
@@ -292,13 +290,8 @@ impl Tx<'_> {
         credential: &mut Credential,
         id: TicketId,
     ) -> Result<(Ticket, Option<Refresh>), Refusal> {
-        let ticket = match &credential.phase {
-            Phase::Ticketed(ticket) if ticket.id == id => ticket.clone(),
-            Phase::InDoubt(doubt) if doubt.ticket.id == id => doubt.ticket.clone(),
-            Phase::Idle | Phase::Ticketed(_) | Phase::InDoubt(_) => {
-                return Err(Refusal::TicketNotCurrent);
-            }
-        };
+        let ticket = credential.open_ticket().filter(|ticket| ticket.id == id);
+        let ticket = ticket.cloned().ok_or(Refusal::TicketNotCurrent)?;
         match credential.refresh.take() {
             Some(refresh) if refresh.epoch == ticket.epoch => Ok((ticket, Some(refresh))),
             other => {
@@ -335,7 +328,7 @@ impl Tx<'_> {
         let waits = doubt.waits();
         // Retries in doubt use the same material, so the first lost mint is the relevant one.
         if refresh.config.strategy.consumes_material() {
-            refresh.lost.get_or_insert(doubt.lost());
+            refresh.lost.get_or_insert_with(|| Box::new(doubt.lost()));
         }
         if refresh.due_reason != Reason::Rotate {
             refresh.due_reason = Reason::AfterDoubt;
@@ -366,7 +359,7 @@ impl Tx<'_> {
         };
         let id = credential.id.clone();
         let ticket = doubt.ticket.clone();
-        credential.phase = Phase::InDoubt(doubt);
+        credential.phase = Phase::InDoubt(Box::new(doubt));
         credential.refresh = Some(refresh);
         self.put_credential(credential);
         self.audit_mint(&id, &ticket, MintEnd::InDoubt);
@@ -482,11 +475,7 @@ fn settled_before(credential: &Credential, ticket: TicketId) -> Option<Outcome> 
 }
 
 fn is_of_phase(credential: &Credential, ticket: TicketId) -> bool {
-    match &credential.phase {
-        Phase::Ticketed(t) => t.id == ticket,
-        Phase::InDoubt(d) => d.ticket.id == ticket,
-        Phase::Idle => false,
-    }
+    credential.open_ticket().is_some_and(|t| t.id == ticket)
 }
 
 /// Removes the record of a lost mint that has ended after all.

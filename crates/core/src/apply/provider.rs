@@ -264,7 +264,7 @@ impl Tx<'_> {
     fn with_static_value(&self, mut credential: Credential, given: &StaticValue) -> Credential {
         credential.generation = credential.generation.next();
         let mut value = Value {
-            outputs: BTreeMap::from([(credential.id.key.clone(), given.sealed.clone())]),
+            outputs: BTreeMap::from([(credential.id.key.clone(), given.sealed.clone())]).into(),
             issued_at: self.stamp.at,
             expires_at: None,
             expires_by_date: true,

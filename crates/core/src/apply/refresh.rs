@@ -66,8 +66,8 @@ impl Tx<'_> {
         let early_from = refresh.map_or(UnixMs(0), |r| r.early_from);
         let last_mint_at = credential.refresh.as_ref().and_then(|r| r.last_mint_at);
         credential.refresh = Some(Refresh {
-            config: config.clone(),
-            material: material.clone(),
+            config: config.clone().interned(),
+            material: material.clone().into(),
             epoch,
             due_at,
             early_from,
@@ -120,7 +120,9 @@ impl Tx<'_> {
         }
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         refresh.material.extend(material.clone());
-        refresh.config.material_ends.clone_from(material_ends);
+        Arc::make_mut(&mut refresh.config)
+            .material_ends
+            .clone_from(material_ends);
         refresh
             .learned_expiries
             .retain(|name, _| !material.contains_key(name));

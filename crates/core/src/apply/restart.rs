@@ -91,19 +91,16 @@ impl Tx<'_> {
     ) -> Option<CredentialId> {
         let mut credential = credential.clone();
         let at = self.stamp.at;
-        let open = match std::mem::replace(&mut credential.phase, Phase::Idle) {
-            Phase::Idle => None,
-            Phase::Ticketed(ticket) => Some(ticket),
-            Phase::InDoubt(doubt) => Some(doubt.ticket),
-        };
+        let open = credential.open_ticket().cloned();
+        credential.phase = Phase::Idle;
         if let Some(ticket) = open {
             if Some(ticket.owner) == survivor {
                 // Its journal knows the outcome.
-                credential.phase = Phase::InDoubt(Doubt {
+                credential.phase = Phase::InDoubt(Box::new(Doubt {
                     ticket,
                     since: at,
                     until: at,
-                });
+                }));
             } else {
                 credential.settled = Some(Settled {
                     ticket: ticket.id,

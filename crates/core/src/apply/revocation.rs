@@ -87,12 +87,12 @@ impl Tx<'_> {
         let generation = credential.generation;
         let minted = minted_value(&credential).is_some();
         if let Some(refresh) = credential.refresh.as_mut().filter(|_| minted) {
-            refresh.pending_revocation = Some(PendingRevocation {
+            refresh.pending_revocation = Some(Box::new(PendingRevocation {
                 generation,
                 asked: self.stamp.position,
                 asked_at: self.stamp.at,
                 grace_ms,
-            });
+            }));
             self.put_credential(credential);
         }
         Ok(done)
@@ -116,8 +116,8 @@ impl Tx<'_> {
         let after = self.stamp.at + Duration::from_millis(pending.grace_ms);
         let due_at = old.expires_at.map_or(after, |end| end.min(after));
         let work = Work {
-            config: refresh.config.clone(),
-            material: refresh.material.clone(),
+            config: refresh.config.as_ref().clone(),
+            material: refresh.material.clone().into(),
             tokens: vec![token.clone()],
             awaits: None,
             needless_from: old.expires_at,
@@ -270,8 +270,8 @@ impl Tx<'_> {
             Phase::InDoubt(doubt) => (Some(doubt.ticket.id), now),
         };
         let work = Work {
-            config: refresh.config.clone(),
-            material: refresh.material.clone(),
+            config: refresh.config.as_ref().clone(),
+            material: refresh.material.clone().into(),
             tokens: token.cloned().into_iter().collect(),
             awaits,
             needless_from: None,

@@ -211,7 +211,7 @@ impl Operations {
         let order = MintOrder {
             credential: credential.id.clone(),
             ticket: TicketId(Uuid::new_v4().as_u128()),
-            config: config.clone(),
+            config: config.as_ref().clone(),
             secrets,
             deadline: Arc::new(DryRunDeadline(until)),
         };

@@ -191,6 +191,9 @@ impl Records<'_> {
         if number != 0 {
             return Err(damaged(self.table));
         }
+        // sled evicts pages only after about 16,000 accesses, and a scan counts as one access for each page. Without
+        // this lookup, a scan leaves hundreds of MiB in a cache of any capacity.
+        drop(self.table.tree.get(&chunk_key));
         let mut value = Vec::new();
         let mut next = 0;
         loop {

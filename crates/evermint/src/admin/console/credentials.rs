@@ -292,7 +292,7 @@ mod tests {
             touched: Position(1),
         };
         let value = end.map(|end| Value {
-            outputs: BTreeMap::new(),
+            outputs: BTreeMap::new().into(),
             issued_at: UnixMs(0),
             expires_at: Some(UnixMs(NOW.0.saturating_add_signed(end))),
             expires_by_date: false,
