@@ -270,7 +270,7 @@ settings! {
     /// A replica starts an election when the leader has been silent for a random time between this and twice this.
     /// Heartbeats are sent every fifth of this time, and at most every 100ms.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
-    value raft_election: Time = Time::millis(500);
+    value raft_election: Time = Time::millis(400);
     /// Silence after which the leader gives a replica's shards to others. A write may take 10/3 of this time,
     /// and at least 5s.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]

@@ -126,8 +126,8 @@ impl Default for RaftTiming {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(100),
-            election_timeout_min: Duration::from_millis(500),
-            election_timeout_max: Duration::from_millis(1_000),
+            election_timeout_min: Duration::from_millis(400),
+            election_timeout_max: Duration::from_millis(800),
             status_interval: Duration::from_millis(200),
             lost_after: Duration::from_secs(3),
             stable_after: Duration::from_secs(10),
@@ -141,8 +141,8 @@ impl Default for RaftTiming {
 /// The default of [`Config::log_bytes`].
 const LOG_BYTES: u64 = 64 * 1024 * 1024;
 
-/// The default of [`Config::cache_bytes`].
-pub const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+/// The default of [`Config::cache_bytes`]. Reads use the state in memory, so only writes need this cache.
+pub const CACHE_BYTES: u64 = 8 * 1024 * 1024;
 
 impl Config {
     /// A replica with the default settings that keeps its data in `data_dir`.

@@ -101,7 +101,7 @@ listen = "127.0.0.1:0"
 file = "{kek}"
 
 [raft]
-election = "500ms"
+election = "400ms"
 lost_after = "2s"
 stable_after = "1s"
 
