@@ -356,3 +356,17 @@ fn only_so_many_ends_are_remembered() {
     }
     assert_eq!(w.state.revocations.len(), ENDED_MAX);
 }
+
+#[test]
+fn a_revocation_whose_outdated_attempt_ends_after_the_deadline_is_given_up() {
+    let mut w = world(Strategy::OAuth2RefreshToken);
+    w.done(w.claim(2));
+    w.done(revoke());
+    w.wait(w.state.settings().ticket_ttl_ms);
+    w.done(claim(&w, SESSION, 0));
+    assert_eq!(w.propose(w.commit(2, "at-2")), Err(Refusal::Voided));
+    w.wait(2 * millis(BOUND));
+    w.done(settle(&w, 1, None));
+    w.done(claim(&w, SESSION, 1));
+    assert!(matches!(end(&w), End::NotTold(_)));
+}

@@ -199,7 +199,7 @@ impl Tx<'_> {
                 return self.end_revocation(revocation, &work, End::Told);
             }
             work.claim = None;
-            work.due_at = now;
+            work.due_at = now.min(work.until);
             revocation.stage = Stage::Open(work);
             self.put_revocation(revocation);
             return Ok(Done::Settled);
