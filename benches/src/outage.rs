@@ -163,7 +163,7 @@ impl Answers {
             .iter()
             .take(first)
             .filter(|(_, client)| *client < limit);
-        below.count() as f64 / first as f64
+        below.count() as f64 / first.min(answers.len()) as f64
     }
 }
 
