@@ -160,7 +160,7 @@ impl Command {
     pub fn feature_level(&self) -> u32 {
         #[cfg(feature = "next-version")]
         if let Self::SetNext(_) = self {
-            return 2;
+            return crate::version::FEATURE_LEVEL;
         }
         1
     }

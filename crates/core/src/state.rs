@@ -4,6 +4,7 @@
 //! have a consistent copy while new entries are applied. The maps are ordered, so iteration is the same everywhere.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,6 +119,9 @@ pub struct Meta {
     /// The newest deleted routine audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub routine_anchor: Link,
+    /// The command that raised the feature level to [`version::GROUPED_RECORDS`] or beyond.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grouped_since: Option<Position>,
     /// `None` before the bootstrap.
     pub settings: Option<Settings>,
     /// A field that only the pretended next version knows.
@@ -142,6 +146,7 @@ impl Default for Meta {
             audit_anchor: Link::default(),
             routine_head: Link::default(),
             routine_anchor: Link::default(),
+            grouped_since: None,
             settings: None,
             #[cfg(feature = "next-version")]
             next: None,
@@ -306,6 +311,13 @@ impl State {
         &self.tickets
     }
 
+    /// The requests with a stored answer at one of `positions`, the oldest first.
+    pub fn answered_in(&self, positions: Range<Position>) -> impl Iterator<Item = RequestId> {
+        self.answer_order
+            .range(positions)
+            .map(|(_, request)| *request)
+    }
+
     /// The numbers of the audit records of one part of the trail.
     pub fn audit_numbers(&self, trail: Trail) -> &OrdSet<u64> {
         match trail {
@@ -323,7 +335,10 @@ impl State {
 
     pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
         let name = (provider.workspace.clone(), provider.name.clone());
-        self.provider_names.insert(name, id);
+        // An insertion copies a part of the index, also if it changes nothing.
+        if self.provider_names.get(&name) != Some(&id) {
+            self.provider_names.insert(name, id);
+        }
         put(&mut self.providers, id, provider);
     }
 

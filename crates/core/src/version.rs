@@ -9,7 +9,10 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 2 } else { 1 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 3 } else { 2 };
+
+/// From this level on, replicas store audit records and answers in groups.
+pub const GROUPED_RECORDS: u32 = 2;
 
 /// Data of a later version of Evermint. Nothing is wrong with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -21,9 +21,9 @@ use crate::identity::{ClusterId, DiskIdentity, Member};
 use crate::local::Local;
 use crate::peer_status::names;
 use crate::peers::Peers;
-use crate::propose;
 use crate::raft::Peer;
 use crate::security::{Security, sign_join};
+use crate::{propose, upgrade};
 
 /// Delay between two rounds over all peers.
 const ASK_EVERY: Duration = Duration::from_millis(300);
@@ -226,9 +226,11 @@ pub(crate) async fn bootstrap_if_first(
             api_address: config.api_address.clone(),
         });
         match propose::propose(local, command).await?.outcome {
-            Ok(Done::Replica(FIRST_REPLICA)) | Err(Refusal::AlreadyBootstrapped) => {
+            Ok(Done::Replica(FIRST_REPLICA)) => {
                 tracing::info!("started a new cluster");
+                upgrade::raise(local, FEATURE_LEVEL).await;
             }
+            Err(Refusal::AlreadyBootstrapped) => {}
             Ok(other) => return Err(Error::Stopped(format!("bootstrap answered {other:?}"))),
             Err(refusal) => return Err(refusal.into()),
         }

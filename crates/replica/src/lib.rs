@@ -6,7 +6,7 @@
 //! | topic | files |
 //! | --- | --- |
 //! | disk | `durable` (sled and fsync), `guard`, `identity`, `disk` |
-//! | Raft's storage | `log` and its `log_cache`, `machine` and its `recorder`, `snapshot`, `stored` (the format of Raft's data) |
+//! | Raft's storage | `log` and its `log_cache`, `machine` with its `recorder` and `layout`, `snapshot`, `stored` (the format of Raft's data) |
 //! | messages | `peers` (connections), `network` (to others), `server` (from others), `join_limiter` (limits), `security` |
 //! | writes | `propose` (local or forwarded), `batch` (group commit) |
 //! | reads | `view` (published states), `heartbeat` (staleness, the cluster clock) |
@@ -35,6 +35,7 @@ mod heartbeat;
 mod identity;
 mod join;
 mod join_limiter;
+mod layout;
 mod leader_tasks;
 mod local;
 mod log;

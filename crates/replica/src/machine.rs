@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use evermint_core::apply::apply_all;
 use evermint_core::command::{Answer, Command, RaiseFeatureLevel, Refusal};
 use evermint_core::encoding::{decode, encode};
-use evermint_core::record::{BadRecord, Key};
+use evermint_core::record::BadRecord;
 use evermint_core::state::State;
 use evermint_core::version;
 use evermint_failpoint::{Point, check, hold, reach};
@@ -29,6 +29,7 @@ use tokio::sync::watch;
 
 use crate::clock::Timekeeper;
 use crate::durable::{Damage, Digest, Store, StoreError, Table, TableChange};
+use crate::layout;
 use crate::mutex::lock;
 use crate::raft::{Entry, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::recorder::{self, RecordChanges, Recorder, Writer};
@@ -44,9 +45,8 @@ const INSTALL_BYTES: usize = 256 * 1024;
 const CHECK_EVERY: u64 = 64;
 
 const GENERATION: &[u8] = b"machine";
-/// This key sorts before all records, whose keys begin with [`RECORD`].
+/// This key sorts before the keys of all [rows](crate::layout).
 pub(crate) const SEAL: &[u8] = b"!seal";
-const RECORD: u8 = b'r';
 
 /// The newest snapshot.
 type Current = Arc<Mutex<Option<(SnapshotMeta, Arc<State>)>>>;
@@ -106,6 +106,7 @@ impl Machine {
         let (written_in, written) = watch::channel(index);
         let writer = Writer {
             table,
+            state: views.state(),
             digest: seal.digest,
             written: written_in,
             views: views.clone(),
@@ -232,6 +233,7 @@ impl Machine {
         drop(old.table);
         let writer = Writer {
             table,
+            state: state.clone(),
             digest,
             ..old
         };
@@ -344,10 +346,6 @@ fn table_name(generation: u64) -> String {
     format!("sm-{generation}")
 }
 
-pub(crate) fn record_key(key: &Key) -> Vec<u8> {
-    [&[RECORD], &key.to_bytes()[..]].concat()
-}
-
 pub(crate) fn seal(
     applied: Option<LogId<u64>>,
     membership: &StoredMembership,
@@ -380,9 +378,9 @@ fn write(table: &Table, meta: &SnapshotMeta, state: &State) -> Result<Digest, St
     let mut digest = Digest::default();
     let mut changes: Vec<TableChange> = Vec::new();
     let mut bytes = 0;
-    for (key, value) in state.records() {
-        bytes += value.len();
-        changes.push((record_key(&key), Some(value)));
+    for (key, value) in layout::rows(state) {
+        bytes += value.as_ref().map_or(0, Vec::len);
+        changes.push((key, value));
         if bytes >= INSTALL_BYTES {
             let staged = table.stage(std::mem::take(&mut changes), &mut digest)?;
             table.commit(staged)?;
@@ -407,13 +405,12 @@ fn read(table: &Table) -> Result<(State, Seal), StoreError> {
         Some(bytes) => decode(&bytes)
             .map_err(|e| Damage::new(format!("{}/!seal", table.name()), e.to_string()))?,
     };
-    let start = [RECORD];
+    let start = [layout::SINGLE];
     let mut records = table.range(Bound::Included(&start), Bound::Unbounded);
     let mut state = State::default();
     for record in &mut records {
         let (key, value) = record?;
-        let loaded = Key::from_bytes(&key[1..]).and_then(|key| state.load(&key, &value));
-        loaded.map_err(|e| match e {
+        layout::load(&mut state, &key, &value).map_err(|e| match e {
             BadRecord::Newer(newer) => newer.into(),
             BadRecord::Damaged(problem) => StoreError::from(damage(problem)),
         })?;

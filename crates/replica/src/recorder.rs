@@ -1,7 +1,7 @@
 //! Writes the records of the state machine into the store.
 //!
 //! Nothing waits for these writes: after a crash, the log is applied again from the last entry that was written, and a
-//! purge of the log waits for that entry. So the changes of some milliseconds are written together, each record once.
+//! purge of the log waits for that entry. So the changes of many entries are written together, each record once.
 
 use std::io;
 use std::sync::{Arc, mpsc};
@@ -15,12 +15,13 @@ use tokio::sync::watch;
 
 use crate::digests::StateDigest;
 use crate::durable::{Damage, Digest, StoreError, Table};
-use crate::machine::{SEAL, record_key, seal};
+use crate::layout;
+use crate::machine::{SEAL, seal};
 use crate::raft::StoredMembership;
 use crate::view::Views;
 
-/// Minimum time between two writes.
-const WRITE_EVERY: Duration = Duration::from_millis(50);
+/// Minimum time between two writes. The ticket and the result of a fast mint usually share a write.
+const WRITE_EVERY: Duration = Duration::from_millis(250);
 
 /// The records are also written when the index of the newest entry is a multiple of this: replicas can compare only
 /// digests of the same state.
@@ -37,6 +38,8 @@ pub(crate) struct RecordChanges {
 /// Writes changes to one table.
 pub(crate) struct Writer {
     pub(crate) table: Table,
+    /// The state that the table contains.
+    pub(crate) state: Arc<State>,
     /// The digest of all records in the table.
     pub(crate) digest: Digest,
     /// The index up to which the table contains the applied entries.
@@ -101,15 +104,13 @@ impl Writer {
     }
 
     fn write(&mut self, changes: &RecordChanges) -> Result<(), StoreError> {
-        let records = changes
-            .keys
-            .iter()
-            .map(|key| (record_key(key), changes.state.record(key)));
+        let rows = layout::changes(&self.state, &changes.state, &changes.keys);
         let mut digest = self.digest;
-        let mut staged = self.table.stage(records.collect(), &mut digest)?;
+        let mut staged = self.table.stage(rows, &mut digest)?;
         let summary = seal(changes.applied, &changes.membership, digest);
         staged.seal(&self.table, SEAL, &summary);
         self.table.commit(staged)?;
+        self.state = changes.state.clone();
         self.digest = digest;
         self.note(changes.applied);
         Ok(())

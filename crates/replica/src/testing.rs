@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use evermint_core::command::{Batch, Bootstrap, Command, CreateProvider, Proposal, UpdateProvider};
+use evermint_core::command::{
+    Batch, Bootstrap, Command, CreateProvider, Proposal, RaiseFeatureLevel, UpdateProvider,
+};
 use evermint_core::id::{InstallationId, Name, ProviderId, ProviderType, RequestId, Workspace};
 use evermint_core::secret::{DataKeyId, WrappedKey};
 use evermint_core::settings::Settings;
 use evermint_core::time::UnixMs;
+use evermint_core::version::GROUPED_RECORDS;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{EntryPayload, LogId, RaftLogReader, RaftSnapshotBuilder, StorageError, Vote};
 
@@ -23,6 +26,9 @@ use crate::stored::{EncodedBatch, Mark};
 
 /// Number of providers, which are changed repeatedly.
 const PROVIDERS: u64 = 20;
+
+/// The entry that raises the feature level, so that the store has both single records and groups.
+const UPGRADE_INDEX: u64 = 50;
 
 /// The log and the state machine of one replica.
 pub struct BareStore {
@@ -200,6 +206,9 @@ fn batch(index: u64, bytes: usize) -> Batch {
             config: config.into(),
             credentials: BTreeMap::new(),
             refreshes: Default::default(),
+        }),
+        UPGRADE_INDEX => Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: GROUPED_RECORDS,
         }),
         _ => Command::UpdateProvider(UpdateProvider {
             id,

@@ -22,13 +22,17 @@ pub(crate) async fn run(local: Arc<Local>) {
         let state = local.views.state();
         let levels = local.peer_status.each(|report| report.feature_level);
         let known = state.replicas.keys().map(|id| levels.get(id).copied());
-        let Some(level) = next_feature_level(state.meta.feature_level, known) else {
-            continue;
-        };
-        let command = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
-        match propose::propose(&local, command).await {
-            Ok(_) => tracing::info!(level, "raised the feature level of the cluster"),
-            Err(error) => tracing::warn!(%error, level, "cannot raise the feature level yet"),
+        if let Some(level) = next_feature_level(state.meta.feature_level, known) {
+            raise(&local, level).await;
         }
+    }
+}
+
+/// Proposes a level that every replica knows. After a failure, [`run`] tries again.
+pub(crate) async fn raise(local: &Local, level: u32) {
+    let command = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
+    match propose::propose(local, command).await {
+        Ok(_) => tracing::info!(level, "raised the feature level of the cluster"),
+        Err(error) => tracing::warn!(%error, level, "cannot raise the feature level yet"),
     }
 }

@@ -229,6 +229,7 @@ async fn a_certificate_for_something_else_is_no_replicas() {
         peer_address: format!("{host}:7444"),
         keks: keyring().kek_names(),
         challenge: hello.challenge.clone(),
+        feature_level: evermint_core::version::FEATURE_LEVEL,
         ..wire::JoinRequest::default()
     };
     let refused = joiner.join(join("wiki.internal")).await.unwrap_err();

@@ -12,7 +12,6 @@ use evermint_core::invariant;
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::UnixMs;
-use evermint_core::version::FEATURE_LEVEL;
 
 use crate::config::Slot;
 use crate::hardware::{EPOCH, Time};
@@ -46,7 +45,7 @@ impl World {
             self.broken(violation.promise, violation.what);
         }
         if after.meta.position.0.is_multiple_of(8)
-            && let Err(violation) = invariant::check(&readable(after))
+            && let Err(violation) = invariant::check(after)
         {
             self.broken(violation.promise, violation.what);
         }
@@ -408,7 +407,7 @@ impl World {
                 return self.broken("I9", format!("replica {slot} ends differently"));
             }
         }
-        if let Err(violation) = invariant::check(&readable(&state)) {
+        if let Err(violation) = invariant::check(&state) {
             return self.broken(violation.promise, violation.what);
         }
         for credential in state.credentials.values() {
@@ -494,13 +493,6 @@ impl World {
             );
         }
     }
-}
-
-/// Lowers the simulated feature level of a state, so that this build can read it.
-pub(crate) fn readable(state: &State) -> State {
-    let mut state = state.clone();
-    state.meta.feature_level = state.meta.feature_level.min(FEATURE_LEVEL);
-    state
 }
 
 /// The token that replaces this one.

@@ -9,7 +9,6 @@ use evermint_core::record::Key;
 use evermint_core::revocation::RevocationId;
 use evermint_core::state::State;
 use evermint_core::time::{Clocks, MonoMs, UnixMs, millis};
-use evermint_core::version::FEATURE_LEVEL;
 use evermint_protocol::clock::{ClockCorrection, ClusterClock, majority};
 use evermint_protocol::journal::JournalEntry;
 use evermint_protocol::leader::Leader;
@@ -217,8 +216,7 @@ impl World {
             .saturating_sub(behind)
             .min(len);
         let mut state = self.consensus.history[replica.applied].clone();
-        // This build reads records up to its own feature level.
-        if reload && state.meta.feature_level <= FEATURE_LEVEL {
+        if reload {
             state = State::from_records(state.records()).expect("records are read back");
         }
         replica.state = Arc::new(state);

@@ -12,6 +12,7 @@ use crate::placement::Assignment;
 use crate::record::Key;
 use crate::state::Replica;
 use crate::time::UnixMs;
+use crate::version::GROUPED_RECORDS;
 
 impl Tx<'_> {
     pub(super) fn bootstrap(&mut self, command: &Bootstrap) -> Outcome {
@@ -97,6 +98,12 @@ impl Tx<'_> {
         let is_higher = level > self.state.meta.feature_level;
         if is_higher {
             self.state.meta.feature_level = level;
+            if level >= GROUPED_RECORDS {
+                self.state
+                    .meta
+                    .grouped_since
+                    .get_or_insert(self.stamp.position);
+            }
             self.audit_change("raise-feature-level", level);
         }
         changed(is_higher)
