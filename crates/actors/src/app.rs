@@ -44,7 +44,7 @@ impl AppState {
         Now {
             clocks: self.clock.read(),
             cluster: self.view.now(),
-            in_touch: self.view.in_touch(),
+            contact_duration: self.view.contact_duration(),
         }
     }
 

@@ -128,7 +128,7 @@ impl CredentialState {
 
     fn run(&mut self, myself: &ActorRef<CredentialMsg>, action: Action) {
         let app = Arc::clone(&self.app);
-        let tell = {
+        let send_event = {
             let myself = myself.clone();
             // The actor may have stopped.
             move |event| drop(myself.cast(event))
@@ -147,7 +147,7 @@ impl CredentialState {
                     {
                         reach(after, key.as_str());
                     }
-                    tell(Event::Proposed(proposed));
+                    send_event(Event::Proposed(proposed));
                 });
             }
             Action::Journal(entry) => {
@@ -167,7 +167,7 @@ impl CredentialState {
                     if is_answer {
                         reach(Point::AfterJournal, key.as_str());
                     }
-                    tell(Event::Journalled(written));
+                    send_event(Event::Journalled(written));
                 });
             }
             Action::Forget(ticket) => {
@@ -187,7 +187,7 @@ impl CredentialState {
                 };
                 self.tasks.spawn(async move {
                     let minted = mint::run(&app, task, admission, aborted).await;
-                    tell(Event::Minted(minted));
+                    send_event(Event::Minted(minted));
                 });
             }
             Action::AbortMint => {
@@ -200,7 +200,7 @@ impl CredentialState {
                 let delay = at.since(self.app.clock.read().mono);
                 let timer = tokio::spawn(async move {
                     tokio::time::sleep(delay).await;
-                    tell(Event::Woken);
+                    send_event(Event::Woken);
                 });
                 self.timer = Some(AbortOnDropHandle::new(timer));
             }

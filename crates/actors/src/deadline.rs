@@ -27,7 +27,7 @@ pub(crate) struct ClockDeadline {
     closed: AtomicBool,
     admission: Mutex<Option<Admission>>,
     ticket: Option<TicketCheck>,
-    keeper: Option<ResponseKeeper>,
+    response_writer: Option<ResponseWriter>,
 }
 
 impl ClockDeadline {
@@ -38,7 +38,7 @@ impl ClockDeadline {
             closed: AtomicBool::new(false),
             admission: Mutex::default(),
             ticket: None,
-            keeper: None,
+            response_writer: None,
         }
     }
 
@@ -62,9 +62,9 @@ impl ClockDeadline {
 
 impl ClockDeadline {
     /// Stores responses that cannot be read.
-    pub(crate) fn with_keeper(self, keeper: ResponseKeeper) -> Self {
+    pub(crate) fn with_response_writer(self, response_writer: ResponseWriter) -> Self {
         Self {
-            keeper: Some(keeper),
+            response_writer: Some(response_writer),
             ..self
         }
     }
@@ -72,7 +72,7 @@ impl ClockDeadline {
 
 /// Seals and stores a response that cannot be read.
 #[derive(Clone)]
-pub(crate) struct ResponseKeeper {
+pub(crate) struct ResponseWriter {
     pub(crate) responses: Arc<Responses>,
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) replica: ReplicaId,
@@ -82,9 +82,9 @@ pub(crate) struct ResponseKeeper {
     pub(crate) position: Position,
 }
 
-impl ResponseKeeper {
+impl ResponseWriter {
     /// Returns the place of the response, for the status.
-    async fn keep(self, response: Secret) -> Option<String> {
+    async fn save(self, response: Secret) -> Option<String> {
         let sealed = self.keyring.seal(&Context::journal(self.ticket), &response);
         let response = StoredResponse {
             credential: self.credential.id.clone(),
@@ -95,7 +95,7 @@ impl ResponseKeeper {
             body: sealed.ok()?,
         };
         let replica = self.replica;
-        Some(match self.responses.keep(response).await {
+        Some(match self.responses.save(response).await {
             Ok(()) => format!("replica {replica} has stored the response"),
             Err(error) => {
                 tracing::error!(%error, "cannot store a response that may contain a refresh token");
@@ -142,9 +142,9 @@ impl MintDeadline for ClockDeadline {
         }
     }
 
-    fn keep_response(&self, response: Secret) -> BoxFuture<'static, Option<String>> {
-        match self.keeper.clone() {
-            Some(keeper) => Box::pin(keeper.keep(response)),
+    fn save_response(&self, response: Secret) -> BoxFuture<'static, Option<String>> {
+        match self.response_writer.clone() {
+            Some(response_writer) => Box::pin(response_writer.save(response)),
             None => Box::pin(ready(None)),
         }
     }

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use tracing::Instrument;
 
 use crate::app::AppState;
-use crate::deadline::{ClockDeadline, ResponseKeeper, TicketCheck};
+use crate::deadline::{ClockDeadline, ResponseWriter, TicketCheck};
 use crate::trace;
 
 /// Waits until the issuer admits a mint of this credential.
@@ -106,12 +106,12 @@ async fn mint(
     seal(
         app,
         &task.credential,
-        until_its_end(app, &task.credential, minted),
+        cap_repeated_token(app, &task.credential, minted),
     )
 }
 
 /// Some issuers return the same token until it expires. The repetition does not extend its lifetime, whatever the response says.
-fn until_its_end(app: &AppState, credential: &Credential, mut minted: Minted) -> Minted {
+fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minted) -> Minted {
     let key = &credential.id.key;
     let Some((value, ticket)) = credential.value.as_ref().zip(credential.ticket()) else {
         return minted;
@@ -165,7 +165,7 @@ fn order(
             credential: credential.id.clone(),
             ticket: task.ticket,
         });
-        deadline = deadline.with_keeper(ResponseKeeper {
+        deadline = deadline.with_response_writer(ResponseWriter {
             responses: Arc::clone(&app.responses),
             keyring: Arc::clone(&app.keyring),
             replica: app.me.replica,

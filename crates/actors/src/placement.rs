@@ -88,10 +88,10 @@ impl Actor for PlacementActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             PlacementMsg::Changed(change) => state.changed(&myself, change).await?,
-            PlacementMsg::ClockAhead => state.tell_all(),
+            PlacementMsg::ClockAhead => state.notify_shards(),
             PlacementMsg::Drain(done) => {
                 state.drained.push(done);
-                state.tell_all();
+                state.notify_shards();
             }
         }
         state.report_drained();
@@ -152,8 +152,8 @@ impl PlacementState {
         change: Change,
     ) -> Result<(), ActorProcessingErr> {
         let Touched::Keys(keys) = change.touched else {
-            self.tell_all();
-            self.look_at_everything(&change.state, |shard| self.shards.contains_key(&shard));
+            self.notify_shards();
+            self.check_everything(&change.state, |shard| self.shards.contains_key(&shard));
             return self.reconcile(myself, &change.state).await;
         };
         let moved: BTreeSet<ShardId> = keys
@@ -166,14 +166,14 @@ impl PlacementState {
         if !moved.is_empty() {
             let mut returned = BTreeSet::new();
             for (id, shard) in self.shards.iter().filter(|(id, _)| moved.contains(id)) {
-                drop(shard.cast(ShardMsg::LookAll));
+                drop(shard.cast(ShardMsg::CheckAll));
                 // A shard may return while its actor still finishes a mint; the other actors have stopped.
                 if self.app.owns(&change.state, *id) {
                     returned.insert(*id);
                 }
             }
             if !returned.is_empty() {
-                self.look_at_everything(&change.state, |shard| returned.contains(&shard));
+                self.check_everything(&change.state, |shard| returned.contains(&shard));
             }
             self.reconcile(myself, &change.state).await?;
         }
@@ -182,7 +182,7 @@ impl PlacementState {
             if let Key::Credential(id) = key
                 && let Some(shard) = self.shards.get(&shard_of(&id, shards))
             {
-                drop(shard.cast(ShardMsg::Look(vec![id])));
+                drop(shard.cast(ShardMsg::Check(vec![id])));
             }
         }
         Ok(())
@@ -213,12 +213,12 @@ impl PlacementState {
                 owned = self.shards.len(),
                 "took over shards"
             );
-            self.look_at_everything(state, |shard| started.contains(&shard));
+            self.check_everything(state, |shard| started.contains(&shard));
         }
         Ok(())
     }
 
-    fn look_at_everything(&self, state: &State, wanted: impl Fn(ShardId) -> bool) {
+    fn check_everything(&self, state: &State, wanted: impl Fn(ShardId) -> bool) {
         let mut by_shard: BTreeMap<ShardId, Vec<CredentialId>> = BTreeMap::new();
         for credential in state.credentials.values().filter(|c| wanted(c.shard)) {
             by_shard
@@ -228,14 +228,14 @@ impl PlacementState {
         }
         for (shard, ids) in by_shard {
             if let Some(shard) = self.shards.get(&shard) {
-                drop(shard.cast(ShardMsg::Look(ids)));
+                drop(shard.cast(ShardMsg::Check(ids)));
             }
         }
     }
 
-    fn tell_all(&self) {
+    fn notify_shards(&self) {
         for shard in self.shards.values() {
-            drop(shard.cast(ShardMsg::LookAll));
+            drop(shard.cast(ShardMsg::CheckAll));
         }
     }
 

@@ -26,7 +26,7 @@ pub(crate) struct RecoveryActor;
 
 pub(crate) enum RecoveryMsg {
     /// Compare these credentials with the journal.
-    Look(Vec<CredentialId>),
+    Check(Vec<CredentialId>),
 }
 
 pub(crate) struct RecoveryActorState {
@@ -53,7 +53,7 @@ impl Actor for RecoveryActor {
             tokio::spawn(async move {
                 while let Some(change) = changes.next().await {
                     let ids = affected(&app, &change);
-                    if !ids.is_empty() && myself.cast(RecoveryMsg::Look(ids)).is_err() {
+                    if !ids.is_empty() && myself.cast(RecoveryMsg::Check(ids)).is_err() {
                         break;
                     }
                 }
@@ -63,7 +63,7 @@ impl Actor for RecoveryActor {
             state: app.view.state(),
             touched: Touched::Everything,
         };
-        myself.cast(RecoveryMsg::Look(affected(&app, &everything)))?;
+        myself.cast(RecoveryMsg::Check(affected(&app, &everything)))?;
         Ok(RecoveryActorState {
             app,
             unsettled: BTreeSet::new(),
@@ -75,7 +75,7 @@ impl Actor for RecoveryActor {
     async fn handle(
         &self,
         myself: ActorRef<RecoveryMsg>,
-        RecoveryMsg::Look(ids): RecoveryMsg,
+        RecoveryMsg::Check(ids): RecoveryMsg,
         state: &mut RecoveryActorState,
     ) -> Result<(), ActorProcessingErr> {
         state.app.responses.prune(&state.app.view.state());
@@ -91,7 +91,7 @@ impl Actor for RecoveryActor {
         if !state.unsettled.is_empty() {
             let retry = tokio::spawn(async move {
                 tokio::time::sleep(RETRY).await;
-                drop(myself.cast(RecoveryMsg::Look(Vec::new())));
+                drop(myself.cast(RecoveryMsg::Check(Vec::new())));
             });
             state.retry = Some(AbortOnDropHandle::new(retry));
         }

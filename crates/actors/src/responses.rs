@@ -91,7 +91,7 @@ impl Responses {
     ///
     /// # Errors
     /// The error of the file system. The response is then only in memory.
-    pub(crate) async fn keep(self: &Arc<Self>, response: StoredResponse) -> io::Result<()> {
+    pub(crate) async fn save(self: &Arc<Self>, response: StoredResponse) -> io::Result<()> {
         self.lock()
             .insert(response.credential.clone(), response.clone());
         let this = Arc::clone(self);
@@ -161,8 +161,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("responses");
         let responses = Arc::new(Responses::open(&path).unwrap());
-        responses.keep(response(1)).await.unwrap();
-        responses.keep(response(2)).await.unwrap();
+        responses.save(response(1)).await.unwrap();
+        responses.save(response(2)).await.unwrap();
         fs::write(path.join("x.response"), "of another version").unwrap();
 
         let again = Responses::open(&path).unwrap();
@@ -190,7 +190,7 @@ mod tests {
             dir: path,
             stored: Mutex::default(),
         });
-        assert!(responses.keep(response(1)).await.is_err());
+        assert!(responses.save(response(1)).await.is_err());
         assert_eq!(responses.get(&response(1).credential), Some(response(1)));
     }
 }

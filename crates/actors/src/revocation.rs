@@ -33,9 +33,9 @@ pub(crate) struct RevocationActor;
 
 pub(crate) enum RevocationMsg {
     /// The state changed.
-    Look(Change),
+    Check(Change),
     /// An event for one revocation.
-    Happened(RevocationId, RevokerEvent),
+    Event(RevocationId, RevokerEvent),
 }
 
 pub(crate) struct RevocationState {
@@ -66,13 +66,13 @@ impl Actor for RevocationActor {
             let myself = myself.clone();
             tokio::spawn(async move {
                 while let Some(change) = changes.next().await {
-                    if concerns(&change) && myself.cast(RevocationMsg::Look(change)).is_err() {
+                    if concerns(&change) && myself.cast(RevocationMsg::Check(change)).is_err() {
                         break;
                     }
                 }
             })
         };
-        myself.cast(RevocationMsg::Look(Change {
+        myself.cast(RevocationMsg::Check(Change {
             state: app.view.state(),
             touched: Touched::Everything,
         }))?;
@@ -92,8 +92,8 @@ impl Actor for RevocationActor {
     ) -> Result<(), ActorProcessingErr> {
         while state.tasks.try_join_next().is_some() {}
         match message {
-            RevocationMsg::Look(change) => state.look(&myself, &change),
-            RevocationMsg::Happened(id, event) => {
+            RevocationMsg::Check(change) => state.check(&myself, &change),
+            RevocationMsg::Event(id, event) => {
                 state.step(&myself, &id, event);
                 // A waiting revocation may start now.
                 let waiting = state.machines.iter().filter(|(_, m)| !m.revoker.is_busy());
@@ -115,7 +115,7 @@ fn concerns(change: &Change) -> bool {
 }
 
 impl RevocationState {
-    fn look(&mut self, myself: &ActorRef<RevocationMsg>, change: &Change) {
+    fn check(&mut self, myself: &ActorRef<RevocationMsg>, change: &Change) {
         let moved = change.touched.any(|key| matches!(key, Key::Shard(_)));
         let ids: BTreeSet<RevocationId> = match &change.touched {
             Touched::Keys(keys) if !moved => {
@@ -173,27 +173,27 @@ impl RevocationState {
 
     fn run(&mut self, myself: &ActorRef<RevocationMsg>, id: &RevocationId, action: RevokerAction) {
         let app = Arc::clone(&self.app);
-        let tell = {
+        let send_event = {
             let (myself, id) = (myself.clone(), id.clone());
             // The actor may have stopped.
-            move |event| drop(myself.cast(RevocationMsg::Happened(id, event)))
+            move |event| drop(myself.cast(RevocationMsg::Event(id, event)))
         };
         match action {
             RevokerAction::Propose(command) => {
                 self.tasks.spawn(async move {
-                    tell(RevokerEvent::Proposed(app.proposer.propose(*command).await));
+                    send_event(RevokerEvent::Proposed(app.proposer.propose(*command).await));
                 });
             }
             RevokerAction::Revoke(task) => {
                 self.tasks.spawn(async move {
-                    tell(RevokerEvent::Revoked(run(&app, &task).await));
+                    send_event(RevokerEvent::Revoked(run(&app, &task).await));
                 });
             }
             RevokerAction::WakeAt(at) => {
                 let delay = at.since(self.app.clock.read().mono).min(CHECK_INTERVAL_MAX);
                 let timer = tokio::spawn(async move {
                     tokio::time::sleep(delay).await;
-                    tell(RevokerEvent::Woken);
+                    send_event(RevokerEvent::Woken);
                 });
                 if let Some(machine) = self.machines.get_mut(id) {
                     machine.timer = Some(AbortOnDropHandle::new(timer));

@@ -23,9 +23,9 @@ pub(crate) struct ShardActor;
 
 pub(crate) enum ShardMsg {
     /// These credentials of the shard may have changed.
-    Look(Vec<CredentialId>),
+    Check(Vec<CredentialId>),
     /// The owner of the shard may have changed.
-    LookAll,
+    CheckAll,
     /// The delay after a failure is over.
     Restart(CredentialId),
 }
@@ -70,16 +70,16 @@ impl Actor for ShardActor {
         state: &mut ShardState,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            ShardMsg::Look(ids) => {
+            ShardMsg::Check(ids) => {
                 for id in ids {
-                    state.look(&myself, id).await?;
+                    state.check(&myself, id).await?;
                 }
             }
             ShardMsg::Restart(id) => {
                 state.delayed.remove(&id);
-                state.look(&myself, id).await?;
+                state.check(&myself, id).await?;
             }
-            ShardMsg::LookAll => {
+            ShardMsg::CheckAll => {
                 for child in state.children.values() {
                     drop(child.cast(Event::Changed));
                 }
@@ -99,7 +99,7 @@ impl Actor for ShardActor {
             SupervisionEvent::ActorTerminated(child, ..) => {
                 if let Some(id) = state.remove_child(child.get_id()) {
                     // The shard may have been assigned to this replica again in the meantime.
-                    state.look(&myself, id).await?;
+                    state.check(&myself, id).await?;
                 }
             }
             SupervisionEvent::ActorFailed(child, error) => {
@@ -117,7 +117,7 @@ impl Actor for ShardActor {
 
 impl ShardState {
     /// Notifies the credential's actor, or starts one if it is needed.
-    async fn look(
+    async fn check(
         &mut self,
         myself: &ActorRef<ShardMsg>,
         id: CredentialId,

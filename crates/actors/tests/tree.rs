@@ -629,7 +629,7 @@ async fn an_issuer_is_told_with_the_newest_tokens_and_again_if_it_cannot() {
         credential: credential.clone(),
     }));
     answer.outcome.unwrap();
-    assert_eq!(told(&w).await, End::Told);
+    assert_eq!(told(&w).await, End::Revoked);
     let expected = Revoked {
         credential,
         grant: Some("rt-1".to_owned()),
@@ -657,7 +657,7 @@ async fn a_mint_under_way_is_finished_and_what_it_brings_is_revoked() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let provider = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });
     w.cluster.apply(provider).outcome.unwrap();
-    assert_eq!(told(&w).await, End::Told);
+    assert_eq!(told(&w).await, End::Revoked);
     let revoked = w.minter.revoked();
     assert_eq!(revoked.len(), 1);
     assert_eq!(revoked[0].grant.as_deref(), Some("rt-2"));
@@ -684,7 +684,7 @@ async fn an_answer_of_an_earlier_session_is_revoked_with_the_rest() {
     let provider = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });
     w.cluster.apply(provider).outcome.unwrap();
     let tree = w.tree().await;
-    assert_eq!(told(&w).await, End::Told);
+    assert_eq!(told(&w).await, End::Revoked);
     let revoked = w.minter.revoked();
     assert_eq!(revoked.last().unwrap().tokens, ["late"]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);

@@ -127,9 +127,9 @@ pub enum BadJoinToken {
 
 /// A join token in the form for operators. It also identifies the cluster by its CA.
 #[derive(Clone, Debug)]
-pub struct JoinTicket {
+pub struct PinnedJoinToken {
     /// SHA-256 of the CA certificate.
-    pub authority: [u8; 32],
+    pub ca_digest: [u8; 32],
     /// The secret that a joining replica presents.
     pub token: Secret,
 }
@@ -142,28 +142,28 @@ const PREFIX: &str = "evermint-join-1";
 #[error(
     "is not a join token; create one with `evermint cluster join-token` and pass it completely"
 )]
-pub struct NoJoinTicket;
+pub struct InvalidJoinToken;
 
-impl JoinTicket {
+impl PinnedJoinToken {
     /// The secret text of the token.
     pub fn expose(&self) -> String {
-        let authority = hex::encode(self.authority);
+        let ca_digest = hex::encode(self.ca_digest);
         let token = hex::encode(self.token.expose());
-        format!("{PREFIX}.{authority}.{token}")
+        format!("{PREFIX}.{ca_digest}.{token}")
     }
 
     /// Parses the text of a token.
     ///
     /// # Errors
     /// If the text is not a join token.
-    pub fn parse(text: &str) -> Result<Self, NoJoinTicket> {
+    pub fn parse(text: &str) -> Result<Self, InvalidJoinToken> {
         let parts: Vec<&str> = text.trim().split('.').collect();
-        let [PREFIX, authority, token] = parts[..] else {
-            return Err(NoJoinTicket);
+        let [PREFIX, ca_digest, token] = parts[..] else {
+            return Err(InvalidJoinToken);
         };
-        let digits = |text| <[u8; 32]>::from_hex(text).map_err(|_| NoJoinTicket);
+        let digits = |text| <[u8; 32]>::from_hex(text).map_err(|_| InvalidJoinToken);
         Ok(Self {
-            authority: digits(authority)?,
+            ca_digest: digits(ca_digest)?,
             token: Secret::new(digits(token)?),
         })
     }
@@ -187,13 +187,13 @@ mod tests {
 
     #[test]
     fn a_ticket_is_read_back_as_it_was_written_and_shows_no_secret() {
-        let ticket = JoinTicket {
-            authority: [0xa1; 32],
+        let ticket = PinnedJoinToken {
+            ca_digest: [0xa1; 32],
             token: Secret::new([0xb2; 32]),
         };
         let text = format!("{}\n", ticket.expose());
-        let read = JoinTicket::parse(&text).unwrap();
-        assert_eq!((read.authority, read.id()), ([0xa1; 32], ticket.id()));
+        let read = PinnedJoinToken::parse(&text).unwrap();
+        assert_eq!((read.ca_digest, read.id()), ([0xa1; 32], ticket.id()));
         assert_eq!(read.token.expose(), [0xb2; 32]);
         assert!(!format!("{read:?} {:?}", read.id()).contains("b2b2"));
         for bad in [
@@ -204,7 +204,7 @@ mod tests {
             &text.replace("a1", "g1"),
             &text.replace("b2", "é"),
         ] {
-            assert!(JoinTicket::parse(bad).is_err(), "{bad}");
+            assert!(PinnedJoinToken::parse(bad).is_err(), "{bad}");
         }
     }
 }

@@ -327,13 +327,13 @@ impl From<Early> for Reason {
 
 /// Why a sandbox's request for a mint was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotEarly {
+pub enum EarlyMintRefusal {
     /// The value is static or pushed, so it cannot be minted.
     Static,
     /// There is already a newer value.
     Superseded,
     /// A mint is due or running.
-    UnderWay,
+    InProgress,
     /// The refresh is stopped until an operator corrects it.
     Stopped,
     /// Not allowed before this time, to protect the issuer's rate limit.
@@ -454,39 +454,39 @@ impl Credential {
     /// Checks whether a sandbox with the value of `generation` may request a mint at `now`.
     ///
     /// # Errors
-    /// [`NotEarly`].
-    pub fn may_be_early(
+    /// [`EarlyMintRefusal`].
+    pub fn check_early_mint(
         &self,
         generation: Generation,
         early: Early,
         now: UnixMs,
-    ) -> Result<(), NotEarly> {
+    ) -> Result<(), EarlyMintRefusal> {
         let refresh = self.refresh.as_ref();
         let minted = refresh.filter(|r| !r.config.strategy.is_pushed());
-        let refresh = minted.ok_or(NotEarly::Static)?;
+        let refresh = minted.ok_or(EarlyMintRefusal::Static)?;
         if generation != self.generation {
-            return Err(NotEarly::Superseded);
+            return Err(EarlyMintRefusal::Superseded);
         }
         if refresh.health.is_final {
-            return Err(NotEarly::Stopped);
+            return Err(EarlyMintRefusal::Stopped);
         }
         if self.phase != Phase::Idle || refresh.due_at <= now || refresh.failures > 0 {
-            return Err(NotEarly::UnderWay);
+            return Err(EarlyMintRefusal::InProgress);
         }
         let Some(value) = &self.value else {
-            return Err(NotEarly::UnderWay);
+            return Err(EarlyMintRefusal::InProgress);
         };
         let floor = Duration::from_millis(refresh.config.not_before_ms.unwrap_or(0));
         // A value with a short lifetime must reach half of it first; a rejected value has no use.
         let min_age = match (early, value.expires_at) {
             (Early::ShortLived, Some(end)) => end.since(value.issued_at) / 2,
-            (Early::ShortLived, None) => return Err(NotEarly::Superseded),
+            (Early::ShortLived, None) => return Err(EarlyMintRefusal::Superseded),
             (Early::Rejected, _) => Duration::ZERO,
         };
         let from = refresh.early_from.max(value.issued_at + floor.max(min_age));
         match from <= now {
             true => Ok(()),
-            false => Err(NotEarly::NotBefore(from)),
+            false => Err(EarlyMintRefusal::NotBefore(from)),
         }
     }
 

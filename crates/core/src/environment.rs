@@ -77,7 +77,7 @@ pub struct Problem {
 
 /// Calculates the environment of the sandbox with these `inputs`.
 pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
-    let mut gathering = Gathering::default();
+    let mut gathering = EnvironmentBuilder::default();
     for attached in &inputs.attached {
         gathering.provider(inputs.sandbox.id, attached, catalog);
     }
@@ -98,13 +98,13 @@ pub fn is_reserved(key: &str) -> bool {
 }
 
 #[derive(Default)]
-struct Gathering<'a> {
+struct EnvironmentBuilder<'a> {
     environment: Environment,
     /// Used names, with the provider that was attached first.
     taken: BTreeMap<CredentialKey, &'a Provider>,
 }
 
-impl<'a> Gathering<'a> {
+impl<'a> EnvironmentBuilder<'a> {
     fn provider(&mut self, sandbox: SandboxId, attached: &'a AttachedInput, catalog: &Catalog) {
         let provider = &attached.provider;
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());

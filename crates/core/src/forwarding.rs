@@ -114,7 +114,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
 
 impl Command {
     /// Whether only the Raft leader may propose it, from its own observation: never forwarded.
-    pub fn is_leaders_own(&self) -> bool {
+    pub fn is_leader_only(&self) -> bool {
         matches!(source(self), AllowedSender::Leader)
     }
 }

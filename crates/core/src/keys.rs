@@ -98,7 +98,7 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     let State {
         credentials,
         signing_keys,
-        authority,
+        cluster_ca,
         revocations,
         meta: _,
         data_keys: _,
@@ -122,11 +122,11 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     } = state;
     let credentials = credentials.values().flat_map(|c| of_credential(c));
     let signing = signing_keys.values().map(|key| of_signing_key(key));
-    let authority = authority.iter().flat_map(|a| of_authority(a));
+    let cluster_ca = cluster_ca.iter().flat_map(|a| of_cluster_ca(a));
     let revocations = revocations.values().flat_map(|r| of_revocation(r));
     credentials
         .chain(signing)
-        .chain(authority)
+        .chain(cluster_ca)
         .chain(revocations)
 }
 
@@ -195,13 +195,13 @@ fn of_signing_key(key: &SigningKey) -> (Place, &Sealed) {
     (Place::SigningKey(*id), private)
 }
 
-fn of_authority(authority: &ClusterCa) -> impl Iterator<Item = (Place, &Sealed)> {
+fn of_cluster_ca(cluster_ca: &ClusterCa) -> impl Iterator<Item = (Place, &Sealed)> {
     let ClusterCa {
         key,
         change,
         certificate: _,
         since: _,
-    } = authority;
+    } = cluster_ca;
     let next = match change.as_ref().map(|change| &change.step) {
         Some(CaStep::Next {
             key,

@@ -81,7 +81,7 @@ pub trait MintDeadline: Send + Sync {
     }
     /// Stores a successful response that cannot be read, before anything else is decided: it may contain the only copy
     /// of a new refresh token. Returns the place in words; `None` if responses are not stored.
-    fn keep_response(&self, response: Secret) -> BoxFuture<'static, Option<String>> {
+    fn save_response(&self, response: Secret) -> BoxFuture<'static, Option<String>> {
         drop(response);
         Box::pin(std::future::ready(None))
     }

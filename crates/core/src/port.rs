@@ -80,7 +80,7 @@ pub trait StateView: Send + Sync + 'static {
     fn settled(&self) -> Position;
 
     /// Duration of the current contact with a leader that has a quorum; zero without contact.
-    fn in_touch(&self) -> Duration;
+    fn contact_duration(&self) -> Duration;
 
     /// The cluster clock as calculated by this replica.
     fn now(&self) -> UnixMs;

@@ -36,7 +36,7 @@ pub struct ChainEnd {
 
 /// Adds a renewal to the ends of all chains of a sandbox, the newest last. Returns whether it shows a second holder
 /// that was not reported yet.
-pub(crate) fn note(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
+pub(crate) fn record(ends: &mut Vec<ChainEnd>, renewal: &Renewal) -> bool {
     let at = ends.iter().position(|end| end.token == renewal.old);
     let of_chain = |end: &&ChainEnd| end.issued == renewal.issued;
     let newer = at.map_or(&[][..], |at| &ends[at + 1..]);
@@ -110,7 +110,7 @@ mod tests {
                     old: SandboxTokenId(*old),
                     new: SandboxTokenId(*new),
                 };
-                assert_eq!(note(&mut ends, &renewal), *expected, "{what}, step {n}");
+                assert_eq!(record(&mut ends, &renewal), *expected, "{what}, step {n}");
             }
         }
     }
@@ -124,7 +124,7 @@ mod tests {
                 old: SandboxTokenId(0),
                 new: SandboxTokenId(n),
             };
-            note(&mut ends, &renewal);
+            record(&mut ends, &renewal);
         }
         assert_eq!(ends.len(), ENDS_MAX);
     }

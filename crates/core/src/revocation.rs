@@ -136,28 +136,31 @@ pub struct Ended {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum End {
     /// The issuer revoked the tokens.
-    Told,
+    #[serde(rename = "Told")]
+    Revoked,
     /// The revocation failed with this cause. The tokens may be valid until their expiry.
-    NotTold(String),
+    #[serde(rename = "NotTold")]
+    NotRevoked(String),
     /// The token expired before it was due for revocation.
-    Needless,
+    #[serde(rename = "Needless")]
+    Expired,
 }
 
 impl End {
     /// The name in status and audit records.
     pub fn as_str(&self) -> &'static str {
         match self {
-            Self::Told => "revoked",
-            Self::NotTold(_) => "not-revoked",
-            Self::Needless => "ended-by-itself",
+            Self::Revoked => "revoked",
+            Self::NotRevoked(_) => "not-revoked",
+            Self::Expired => "ended-by-itself",
         }
     }
 
     /// The cause of a failure; empty without one.
     pub fn cause(&self) -> &str {
         match self {
-            Self::NotTold(cause) => cause,
-            Self::Told | Self::Needless => "",
+            Self::NotRevoked(cause) => cause,
+            Self::Revoked | Self::Expired => "",
         }
     }
 }

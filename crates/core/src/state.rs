@@ -55,7 +55,7 @@ pub struct State {
     /// Inference routes.
     pub routes: OrdMap<(Workspace, Name), Arc<Route>>,
     /// Data of workspaces in addition to their objects.
-    pub workspaces: OrdMap<Workspace, Arc<WorkspaceMarks>>,
+    pub workspaces: OrdMap<Workspace, Arc<WorkspaceMeta>>,
     /// All sandboxes.
     pub sandboxes: OrdMap<SandboxId, Arc<Sandbox>>,
     /// The audit trail by sequence number.
@@ -67,7 +67,7 @@ pub struct State {
     /// Imported profiles. Built-in ones are not part of the state.
     pub profiles: OrdMap<(Scope, ProfileId), Arc<CustomProfile>>,
     /// The cluster CA, if there is one.
-    pub authority: Option<Arc<ClusterCa>>,
+    pub cluster_ca: Option<Arc<ClusterCa>>,
     /// Join tokens for new replicas.
     pub join_tokens: OrdMap<JoinTokenId, Arc<JoinToken>>,
     /// Open and ended revocations.
@@ -189,7 +189,7 @@ pub struct Replica {
 
 /// Data of a workspace in addition to its objects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct WorkspaceMarks {
+pub struct WorkspaceMeta {
     /// The log position of the newest deletion of a route.
     pub route_deleted: Position,
 }
@@ -376,7 +376,7 @@ impl State {
             Key::Answer(id) => encoded(&self.answers, id),
             Key::SigningKey(id) => encoded(&self.signing_keys, id),
             Key::Profile(scope, id) => encoded(&self.profiles, &(scope.clone(), id.clone())),
-            Key::ClusterCa => self.authority.as_deref().map(encoding::encode),
+            Key::ClusterCa => self.cluster_ca.as_deref().map(encoding::encode),
             Key::JoinToken(id) => encoded(&self.join_tokens, id),
             Key::Revocation(id) => encoded(&self.revocations, id),
             Key::Client(id) => encoded(&self.clients, id),
@@ -399,7 +399,7 @@ impl State {
             .chain(self.answers.keys().map(|id| Key::Answer(*id)))
             .chain(self.signing_keys.keys().map(|id| Key::SigningKey(*id)))
             .chain(profiles.map(|(scope, id)| Key::Profile(scope, id)))
-            .chain(self.authority.iter().map(|_| Key::ClusterCa))
+            .chain(self.cluster_ca.iter().map(|_| Key::ClusterCa))
             .chain(self.join_tokens.keys().map(|id| Key::JoinToken(*id)))
             .chain(self.revocations.keys().cloned().map(Key::Revocation))
             .chain(self.clients.keys().map(|id| Key::Client(*id)))
@@ -463,7 +463,7 @@ impl State {
                 let id = (scope.clone(), id.clone());
                 put(&mut self.profiles, id, read(key, bytes)?);
             }
-            Key::ClusterCa => self.authority = Some(Arc::new(read(key, bytes)?)),
+            Key::ClusterCa => self.cluster_ca = Some(Arc::new(read(key, bytes)?)),
             Key::JoinToken(id) => put(&mut self.join_tokens, *id, read(key, bytes)?),
             Key::Revocation(id) => put(&mut self.revocations, id.clone(), read(key, bytes)?),
             Key::Client(id) => put(&mut self.clients, *id, read(key, bytes)?),

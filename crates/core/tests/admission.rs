@@ -76,7 +76,7 @@ fn a_cluster_has_one_authority() {
     assert_eq!(w.propose(create(1)), Err(Refusal::NoClusterCa));
     assert_eq!(w.propose(add_authority(1)), Ok(Done::Ok));
     assert_eq!(w.propose(add_authority(2)), Err(Refusal::ClusterCaExists));
-    assert_eq!(w.state.authority.as_ref().unwrap().certificate, [1]);
+    assert_eq!(w.state.cluster_ca.as_ref().unwrap().certificate, [1]);
 }
 
 #[test]
@@ -92,11 +92,11 @@ fn another_authority_is_trusted_before_it_signs_and_until_nothing_of_the_former_
     w.done(add_authority(1));
     w.done(create(1));
     let trusted = |w: &World| -> Vec<u8> {
-        let authority = w.state.authority.as_ref().unwrap();
-        authority.trusted().flatten().copied().collect()
+        let cluster_ca = w.state.cluster_ca.as_ref().unwrap();
+        cluster_ca.trusted().flatten().copied().collect()
     };
     let position = |w: &World| {
-        let change = &w.state.authority.as_ref().unwrap().change;
+        let change = &w.state.cluster_ca.as_ref().unwrap().change;
         change
             .as_ref()
             .map_or(Position(0), |change| change.position)

@@ -5,7 +5,7 @@
 mod support;
 
 use evermint_core::command::{Command, DeleteRefresh, Done, MintEarly, RotateCredential};
-use evermint_core::credential::{Early, NotEarly, Reason};
+use evermint_core::credential::{Early, EarlyMintRefusal, Reason};
 use evermint_core::id::Generation;
 use evermint_core::mint::FailureClass;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
@@ -89,43 +89,57 @@ fn the_limit_survives_a_reconfiguration() {
     w.done(w.commit(2, "t2"));
     let found = w
         .token()
-        .may_be_early(Generation(2), Early::Rejected, w.now);
+        .check_early_mint(Generation(2), Early::Rejected, w.now);
     assert_eq!(
         found,
-        Err(NotEarly::NotBefore(UnixMs(START.0 + 16 * MINUTE)))
+        Err(EarlyMintRefusal::NotBefore(UnixMs(START.0 + 16 * MINUTE)))
     );
 }
 
 #[test]
 fn a_refused_early_mint_has_a_reason() {
-    let now =
-        |w: &World, generation, early| w.token().may_be_early(Generation(generation), early, w.now);
+    let now = |w: &World, generation, early| {
+        w.token()
+            .check_early_mint(Generation(generation), early, w.now)
+    };
     let mut w = minted();
     // The value is still valid for long: half of the lifetime has to pass first.
     let half = UnixMs(START.0 + HOUR / 2);
     assert_eq!(
         now(&w, 1, Early::ShortLived),
-        Err(NotEarly::NotBefore(half))
+        Err(EarlyMintRefusal::NotBefore(half))
     );
     assert_eq!(now(&w, 1, Early::Rejected), Ok(()));
-    assert_eq!(now(&w, 2, Early::Rejected), Err(NotEarly::Superseded));
+    assert_eq!(
+        now(&w, 2, Early::Rejected),
+        Err(EarlyMintRefusal::Superseded)
+    );
     w.wait(HOUR / 2);
     assert_eq!(now(&w, 1, Early::ShortLived), Ok(()));
     w.done(Command::RotateCredential(RotateCredential {
         credential: token(),
     }));
-    assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::UnderWay));
+    assert_eq!(
+        now(&w, 1, Early::Rejected),
+        Err(EarlyMintRefusal::InProgress)
+    );
     w.done(w.claim(2));
-    assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::UnderWay));
+    assert_eq!(
+        now(&w, 1, Early::Rejected),
+        Err(EarlyMintRefusal::InProgress)
+    );
     // A mint that is already being retried is not made earlier, because the issuer has a problem.
     w.done(w.fail(2, FailureClass::Transient));
-    assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::UnderWay));
+    assert_eq!(
+        now(&w, 1, Early::Rejected),
+        Err(EarlyMintRefusal::InProgress)
+    );
     w.wait(10 * MINUTE);
     w.done(w.claim(3));
     w.done(w.fail(3, FailureClass::GrantRefused));
-    assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::Stopped));
+    assert_eq!(now(&w, 1, Early::Rejected), Err(EarlyMintRefusal::Stopped));
     w.done(Command::DeleteRefresh(DeleteRefresh {
         credential: token(),
     }));
-    assert_eq!(now(&w, 1, Early::Rejected), Err(NotEarly::Static));
+    assert_eq!(now(&w, 1, Early::Rejected), Err(EarlyMintRefusal::Static));
 }

@@ -6,7 +6,7 @@ mod support;
 
 use std::collections::BTreeMap;
 
-use evermint_core::admission::JoinTicket;
+use evermint_core::admission::PinnedJoinToken;
 use evermint_core::apply::apply;
 use evermint_core::command::{
     AddSigningKey, Batch, Command, CreateSandbox, DeleteProvider, ImportProfiles, Proposal,
@@ -146,7 +146,7 @@ fn fuzz_a_join_token_is_read_whole_or_not_at_all() {
     let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/corpus/join");
     Corpus::with_files::<Vec<u8>>(corpus, []).fuzz(|bytes| {
         let text = String::from_utf8_lossy(bytes);
-        if let Ok(ticket) = JoinTicket::parse(&text) {
+        if let Ok(ticket) = PinnedJoinToken::parse(&text) {
             assert_eq!(ticket.expose(), text.trim().to_ascii_lowercase());
             assert!(!format!("{ticket:?}").contains(&ticket.expose()[80..]));
         }

@@ -110,14 +110,14 @@ fn a_deletion_leaves_what_the_issuer_is_to_be_told_and_serves_nothing() {
     );
     let done = settle(&w, 1, None);
     w.done(done);
-    assert_eq!(end(&w), &End::Told);
+    assert_eq!(end(&w), &End::Revoked);
     assert!(!holds(&w, "at-1"), "the material is destroyed");
     assert_eq!(w.state.meta.destroyed, w.state.meta.position);
     let (_, record) = w.state.audit.get_max().unwrap();
     assert!(matches!(
         &record.event,
         AuditEvent::Revocation {
-            end: End::Told,
+            end: End::Revoked,
             tries: 1,
             replica: Some(REPLICA),
             ..
@@ -208,7 +208,7 @@ fn a_revocation_without_attempts_times_out() {
     w.wait(millis(BOUND));
     let late = claim(&w, SESSION, 0);
     assert_eq!(w.propose(late), Ok(Done::Settled));
-    assert!(matches!(end(&w), End::NotTold(_)));
+    assert!(matches!(end(&w), End::NotRevoked(_)));
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn a_token_that_arrives_during_an_attempt_is_revoked_by_the_next_one() {
     w.done(next);
     let told = settle(&w, 2, None);
     w.done(told);
-    assert_eq!(end(&w), &End::Told);
+    assert_eq!(end(&w), &End::Revoked);
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn a_value_that_ended_within_its_grace_needs_no_word() {
     w.wait(3_600_000);
     let due = claim(&w, SESSION, 0);
     assert_eq!(w.propose(due), Ok(Done::Settled));
-    assert_eq!(end(&w), &End::Needless);
+    assert_eq!(end(&w), &End::Expired);
     assert!(!holds(&w, "at-1"));
 }
 
@@ -368,5 +368,5 @@ fn a_revocation_whose_outdated_attempt_ends_after_the_deadline_is_given_up() {
     w.wait(2 * millis(BOUND));
     w.done(settle(&w, 1, None));
     w.done(claim(&w, SESSION, 1));
-    assert!(matches!(end(&w), End::NotTold(_)));
+    assert!(matches!(end(&w), End::NotRevoked(_)));
 }

@@ -7,6 +7,7 @@ pub mod cluster;
 pub mod completions;
 pub mod credential;
 pub mod doctor;
+pub mod dry_run;
 pub mod erasure;
 pub mod explain;
 pub mod health;
@@ -16,6 +17,7 @@ pub mod keygen;
 pub mod keys;
 pub mod login;
 pub mod man;
+mod mint_outcome;
 pub mod profile;
 pub mod provider;
 pub mod recovery;
@@ -23,10 +25,8 @@ pub mod refresh;
 pub mod revocation;
 pub mod sandbox;
 pub mod settings;
-mod settle;
 pub mod support_bundle;
 pub mod token;
-pub mod trial;
 pub mod voters;
 
 use std::time::Duration;
@@ -42,7 +42,7 @@ use crate::exit::{advised, usage};
 use crate::view::{Deletion, Deletions};
 
 /// Interval between checks.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Entries of a page.
 const PAGE: u32 = 1000;
@@ -120,7 +120,7 @@ async fn wait_until_none<T>(
         if Instant::now() >= deadline {
             return Err(late(missing));
         }
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

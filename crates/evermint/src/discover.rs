@@ -35,8 +35,8 @@ impl GoogleArgs {
     /// Reads the credentials; `None` if no option is given.
     pub fn find(&self) -> Result<Option<DiscoveredGrant>> {
         match &self.from_service_account {
-            Some(path) => service_account(&Here, path).map(Some),
-            None if self.from_gcloud_adc => gcloud_adc(&Here).map(Some),
+            Some(path) => service_account(&LocalHost, path).map(Some),
+            None if self.from_gcloud_adc => gcloud_adc(&LocalHost).map(Some),
             None => Ok(None),
         }
     }
@@ -52,9 +52,9 @@ pub trait SearchedHost {
 
 /// This machine.
 #[derive(Clone, Copy, Debug)]
-pub struct Here;
+pub struct LocalHost;
 
-impl SearchedHost for Here {
+impl SearchedHost for LocalHost {
     fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name).ok().filter(|v| !v.trim().is_empty())
     }

@@ -287,7 +287,7 @@ impl Gateways {
             missed.push((gateway.url.as_str(), status));
             self.turn();
         }
-        Err(nobody(&missed))
+        Err(no_gateway_error(&missed))
     }
 }
 
@@ -371,7 +371,7 @@ fn causes(error: &tonic::transport::Error) -> String {
 }
 
 /// Returns the error if no gateway carried out the call.
-fn nobody(missed: &[(&str, Status)]) -> anyhow::Error {
+fn no_gateway_error(missed: &[(&str, Status)]) -> anyhow::Error {
     let (mut told, mut answered, mut untrusted) = (Vec::new(), false, false);
     for (url, status) in missed {
         told.push(format!("{url}: {}", status.message()));

@@ -189,12 +189,12 @@ impl ValueReader {
 
     /// Reads secrets, in order.
     pub fn secret(&mut self, given: &[KeyValue]) -> Result<BTreeMap<String, String>> {
-        self.note_exposed(given, |_| true);
+        self.record_exposed(given, |_| true);
         self.plain(given)
     }
 
     /// Collects the secrets that are given as plain text on the command line.
-    pub fn note_exposed(&mut self, given: &[KeyValue], is_secret: impl Fn(&str) -> bool) {
+    pub fn record_exposed(&mut self, given: &[KeyValue], is_secret: impl Fn(&str) -> bool) {
         let exposed = given
             .iter()
             .filter(|given| matches!(&given.source, ValueSource::Literal(v) if !given.is_path(v)))

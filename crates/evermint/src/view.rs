@@ -8,6 +8,7 @@ pub mod bundle;
 pub mod client;
 pub mod cluster;
 pub mod doctor;
+pub mod dry_run;
 pub mod environment;
 pub mod explain;
 pub mod keys;
@@ -18,7 +19,6 @@ pub mod revocation;
 pub mod route;
 pub mod sandbox;
 pub mod token;
-pub mod trial;
 
 use evermint_proto::v1;
 use serde::Serialize;

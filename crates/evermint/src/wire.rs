@@ -42,7 +42,7 @@ use admin_token::AdminTokenFile;
 use audit_export::Exporter;
 use backups::BackupSchedule;
 use keys::KeyRotator;
-use port::{ActorResponses, Control, MinterWeb, Policy, keep_status, raft_status};
+use port::{ActorResponses, Control, MinterWeb, Policy, poll_status, raft_status};
 
 /// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait longer.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
@@ -139,12 +139,12 @@ impl RunningReplica {
         let (loaded, ready) = watch::channel(keyring.active().is_some());
         let (tell, raft) = watch::channel(raft_status(node.status().await));
         let mut parts = JoinSet::new();
-        let raft_part = keep_status(node.clone(), tell, stop.clone());
+        let raft_part = poll_status(node.clone(), tell, stop.clone());
         parts.spawn(part(
             "consensus",
             async move { raft_part.await.map(|()| true) },
         ));
-        let keys = keys::keep(
+        let keys = keys::follow_data_keys(
             Arc::clone(&view),
             Arc::clone(&keyring),
             loaded,

@@ -14,7 +14,7 @@ use crate::{Bug, DIRECTORY, FailpointAction, HIT, PLANTED, Point};
 pub const MARK: &str = "evermint-failpoints-are-armed: never run this build in production";
 
 /// Interval between checks whether a held point was released.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Time for a signal to reach all threads.
 const REACHES_ALL: Duration = Duration::from_millis(50);
@@ -35,7 +35,7 @@ pub fn check(point: Point, subject: &str) -> io::Result<()> {
         return Ok(());
     };
     while armed(dir, point, subject) == Some(FailpointAction::Hold) {
-        std::thread::sleep(LOOK_EVERY);
+        std::thread::sleep(POLL_INTERVAL);
     }
     match take(dir, point, subject) {
         Some(FailpointAction::Fail) => Err(io::Error::other(format!("failpoint {point}"))),
@@ -53,7 +53,7 @@ pub async fn hold(point: Point) {
         return;
     };
     while armed(dir, point, "") == Some(FailpointAction::Hold) {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     reach(point, "");
 }

@@ -11,7 +11,7 @@ use evermint_core::field::FieldError;
 use evermint_core::id::Position;
 use evermint_core::mint::Failure;
 use evermint_core::port::ProposeError;
-use evermint_protocol::reader::Unfit;
+use evermint_protocol::reader::ReadRefusal;
 use tonic::Code;
 
 use crate::ports::ControlError;
@@ -218,11 +218,11 @@ impl From<ControlError> for Error {
     }
 }
 
-impl From<Unfit> for Error {
-    fn from(unfit: Unfit) -> Self {
-        match unfit {
-            Unfit::NeverCaughtUp => elsewhere(Reason::NeverCaughtUp, unfit),
-            Unfit::CutOff(_) => elsewhere(Reason::CutOff, unfit),
+impl From<ReadRefusal> for Error {
+    fn from(refusal: ReadRefusal) -> Self {
+        match refusal {
+            ReadRefusal::NeverCaughtUp => elsewhere(Reason::NeverCaughtUp, refusal),
+            ReadRefusal::CutOff(_) => elsewhere(Reason::CutOff, refusal),
         }
     }
 }
@@ -305,7 +305,7 @@ mod tests {
     fn errors_that_pass_have_a_retry_delay() {
         for error in [
             ProposeError::Unavailable("no votes".to_owned()).into(),
-            Unfit::NeverCaughtUp.into(),
+            ReadRefusal::NeverCaughtUp.into(),
             behind(Position(3), Position(7)),
             shutting_down(),
         ] {

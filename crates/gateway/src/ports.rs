@@ -176,7 +176,7 @@ pub struct MemberStatus {
     /// The newest position that it has applied.
     pub applied: Option<Position>,
     /// Its log contains nothing up to this position.
-    pub erased: Option<Position>,
+    pub purged: Option<Position>,
     /// The names of its key-encryption keys; first the one that it prefers for all data keys.
     pub keks: Vec<String>,
     /// How many milliseconds its wall clock is ahead of the cluster clock.

@@ -70,7 +70,7 @@ struct Inner {
     backlog: Option<(Instant, Vec<Key>)>,
     /// Whether other replicas know what this one knows.
     others_know: bool,
-    touch: Touch,
+    contact: LeaderContact,
     faults: Vec<ProposeError>,
     log: Vec<Command>,
     skipped: Duration,
@@ -80,9 +80,9 @@ struct Inner {
 
 /// Whether the replica is in touch with the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Touch {
+enum LeaderContact {
     Never,
-    Now,
+    Connected,
     LostAt(Instant),
 }
 
@@ -98,7 +98,7 @@ impl FakeCluster {
                 visible: Arc::new(State::default()),
                 backlog: None,
                 others_know: true,
-                touch: Touch::Now,
+                contact: LeaderContact::Connected,
                 faults: Vec::new(),
                 log: Vec::new(),
                 skipped: Duration::ZERO,
@@ -190,17 +190,17 @@ impl FakeCluster {
     /// From now on, this replica has no contact to the leader: its staleness grows, and it can neither
     /// propose nor read consistently.
     pub fn cut_off(&self) {
-        self.lock().touch = Touch::LostAt(Instant::now());
+        self.lock().contact = LeaderContact::LostAt(Instant::now());
     }
 
     /// Simulates a replica without any contact to a leader since its start.
-    pub fn never_in_touch(&self) {
-        self.lock().touch = Touch::Never;
+    pub fn never_connected(&self) {
+        self.lock().contact = LeaderContact::Never;
     }
 
     /// Restores the contact to the leader.
     pub fn reconnect(&self) {
-        self.lock().touch = Touch::Now;
+        self.lock().contact = LeaderContact::Connected;
     }
 
     /// Makes the next proposal fail with this error; an [unknown](ProposeError::Unknown) one still takes
@@ -342,8 +342,8 @@ impl FakeCluster {
         self.0.applied.send_replace(position);
     }
 
-    fn is_in_touch(&self) -> bool {
-        self.lock().touch == Touch::Now
+    fn is_connected(&self) -> bool {
+        self.lock().contact == LeaderContact::Connected
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -364,7 +364,7 @@ impl Proposer for FakeCluster {
         by: Option<Origin>,
         command: Command,
     ) -> Result<Answer, ProposeError> {
-        if !self.is_in_touch() {
+        if !self.is_connected() {
             return Err(ProposeError::Unavailable("cut off".to_owned()));
         }
         let fault = self.lock().faults.pop();
@@ -404,7 +404,7 @@ impl StateView for FakeCluster {
     }
 
     async fn read_index(&self) -> Result<Position, ProposeError> {
-        if !self.is_in_touch() {
+        if !self.is_connected() {
             return Err(ProposeError::Unavailable("cut off".to_owned()));
         }
         Ok(self.lock().committed.meta.position)
@@ -412,13 +412,13 @@ impl StateView for FakeCluster {
 
     fn staleness(&self) -> Option<Duration> {
         let inner = self.lock();
-        match inner.touch {
-            Touch::Never => None,
-            Touch::Now => {
+        match inner.contact {
+            LeaderContact::Never => None,
+            LeaderContact::Connected => {
                 let held = inner.backlog.as_ref();
                 Some(held.map_or(Duration::ZERO, |(since, _)| since.elapsed()))
             }
-            Touch::LostAt(since) => Some(since.elapsed()),
+            LeaderContact::LostAt(since) => Some(since.elapsed()),
         }
     }
 
@@ -430,10 +430,10 @@ impl StateView for FakeCluster {
         }
     }
 
-    fn in_touch(&self) -> Duration {
-        match self.lock().touch {
-            Touch::Now => self.0.started.elapsed(),
-            Touch::Never | Touch::LostAt(_) => Duration::ZERO,
+    fn contact_duration(&self) -> Duration {
+        match self.lock().contact {
+            LeaderContact::Connected => self.0.started.elapsed(),
+            LeaderContact::Never | LeaderContact::LostAt(_) => Duration::ZERO,
         }
     }
 
@@ -538,7 +538,7 @@ impl ClusterControl for FakeCluster {
             lag: Some(0),
             last_contact: Some(Duration::ZERO),
             applied: Some(Position(applied)),
-            erased: Some(self.state().meta.destroyed),
+            purged: Some(self.state().meta.destroyed),
             keks: self.0.keyring.kek_names(),
             clock_ahead_ms: Some(0),
             health: Some(VoterHealth::Stable),

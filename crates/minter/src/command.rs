@@ -22,7 +22,7 @@ use crate::deadline::within_deadline;
 const OUTPUT_MAX: usize = 256 * 1024;
 
 /// Maximum error output in bytes.
-const COMPLAINT_MAX: usize = 4 * 1024;
+const ERROR_OUTPUT_MAX: usize = 4 * 1024;
 
 /// A command in the configuration: `[exec.NAME]`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ pub(crate) struct CommandOutput {
     /// Standard output; `None` if it was longer than [`OUTPUT_MAX`].
     pub(crate) output: Option<Zeroizing<Vec<u8>>>,
     /// The first line of the error output.
-    pub(crate) complaint: String,
+    pub(crate) error_line: String,
 }
 
 /// Why a command has no result.
@@ -105,16 +105,16 @@ pub(crate) async fn run(
         .kill_on_drop(true)
         .spawn()
         .map_err(NotRun::Unstarted)?;
-    let (output, complaints) = (child.stdout.take(), child.stderr.take());
+    let (output, error_output) = (child.stdout.take(), child.stderr.take());
     // The process id stays valid until the exit status is collected.
     let group = ProcessGroup::of(&child);
     let reading = async {
         tokio::join!(
             bounded(output, OUTPUT_MAX),
-            bounded(complaints, COMPLAINT_MAX)
+            bounded(error_output, ERROR_OUTPUT_MAX)
         )
     };
-    let (output, complaints) = within_deadline(deadline, reading)
+    let (output, error_output) = within_deadline(deadline, reading)
         .await
         .ok_or(NotRun::TooLate)?;
     // A program may close its output before it exits.
@@ -124,12 +124,12 @@ pub(crate) async fn run(
     let status = status.map_err(NotRun::Broken)?;
     group.has_ended();
     let output = output.map_err(NotRun::Broken)?;
-    let complaints = complaints.map_err(NotRun::Broken)?.0;
-    let text = String::from_utf8_lossy(&complaints);
+    let error_output = error_output.map_err(NotRun::Broken)?.0;
+    let text = String::from_utf8_lossy(&error_output);
     Ok(CommandOutput {
         status,
         output: (!output.1).then_some(output.0),
-        complaint: text
+        error_line: text
             .lines()
             .find(|l| !l.trim().is_empty())
             .unwrap_or("")

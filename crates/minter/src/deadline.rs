@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 
 /// Interval between checks of the deadline. Clocks that include suspended time cannot wake a task, so it
 /// must poll.
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs `work` until the deadline. Returns `None` after the deadline, with `work` dropped.
 pub(crate) fn within_deadline<F: Future>(
@@ -67,7 +67,7 @@ impl MintDeadline for ResponseDeadline<'_> {
 fn delay(deadline: &dyn MintDeadline) -> Duration {
     deadline
         .remaining()
-        .clamp(Duration::from_millis(1), ASK_EVERY)
+        .clamp(Duration::from_millis(1), POLL_INTERVAL)
 }
 
 /// The right to send one request once.
@@ -260,7 +260,7 @@ mod tests {
         let running = within_deadline(&*deadline, std::future::pending::<()>());
         let running = tokio::time::timeout(Duration::from_secs(60), running);
         assert_eq!(running.await, Ok(None));
-        assert!(began.elapsed() <= Duration::from_millis(1_050) + ASK_EVERY);
+        assert!(began.elapsed() <= Duration::from_millis(1_050) + POLL_INTERVAL);
     }
 
     #[tokio::test]

@@ -98,7 +98,7 @@ pub(crate) async fn exchange(
             let kept = match (&answer.body, why) {
                 (Some(body), UnusableResponse::Problem(_)) if !body.is_empty() => {
                     let body = Secret::new(body.to_vec());
-                    attempt.deadline.keep_response(body).await
+                    attempt.deadline.save_response(body).await
                 }
                 _ => None,
             };

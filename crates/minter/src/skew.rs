@@ -13,11 +13,11 @@ use url::Url;
 use crate::transport::IssuerResponse;
 
 /// Minimum difference that may cause a refusal.
-const NOTED_FROM: Duration = Duration::from_secs(60);
+const SKEW_MIN: Duration = Duration::from_secs(60);
 
 /// Maximum difference that is corrected. Assertions with timestamps further in the future would be
 /// valid for too long.
-const CORRECTED_TO: Duration = Duration::from_secs(3_600);
+const SKEW_MAX: Duration = Duration::from_secs(3_600);
 
 /// Maximum number of remembered issuers.
 const ISSUERS_MAX: usize = 1024;
@@ -41,7 +41,7 @@ impl Skew {
             Ok(ahead) => Self::Ahead(ahead),
             Err(error) => Self::Behind(error.duration()),
         };
-        (skew.size() > NOTED_FROM).then_some(skew)
+        (skew.size() > SKEW_MIN).then_some(skew)
     }
 
     fn size(self) -> Duration {
@@ -60,7 +60,7 @@ impl Skews {
     pub fn learn(&self, url: &str, skew: Option<Skew>) {
         let mut skews = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let issuer = issuer(url);
-        match skew.filter(|skew| skew.size() <= CORRECTED_TO) {
+        match skew.filter(|skew| skew.size() <= SKEW_MAX) {
             Some(skew) if skews.len() < ISSUERS_MAX || skews.contains_key(&issuer) => {
                 skews.insert(issuer, skew);
             }

@@ -10,12 +10,12 @@ use crate::yaml::{YamlNode, YamlValue};
 
 /// The findings of one document, and the line of each field.
 #[derive(Default)]
-pub(crate) struct Report {
+pub(crate) struct DocumentFindings {
     pub(crate) findings: Vec<Finding>,
     lines: BTreeMap<String, usize>,
 }
 
-impl Report {
+impl DocumentFindings {
     /// Reads a document, which must be a mapping.
     pub(crate) fn read<T>(node: &YamlNode, read: fn(&mut Fields<'_>) -> T) -> (Option<T>, Self) {
         let (path, report) = (String::new(), &RefCell::default());
@@ -46,7 +46,7 @@ pub(crate) fn join(path: &str, name: &str) -> String {
 pub(crate) struct Field<'a> {
     path: String,
     pub(crate) node: &'a YamlNode,
-    report: &'a RefCell<Report>,
+    report: &'a RefCell<DocumentFindings>,
 }
 
 impl<'a> Field<'a> {

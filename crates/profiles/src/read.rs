@@ -2,7 +2,7 @@
 
 use evermint_core::profile::Profile;
 
-use crate::fields::Report;
+use crate::fields::DocumentFindings;
 use crate::finding::{Finding, Severity};
 use crate::read_parts;
 use crate::yaml::{self, YamlNode, YamlValue};
@@ -42,7 +42,7 @@ pub fn read_and_check(text: &str, check: impl Fn(&Profile) -> Vec<Finding>) -> V
 /// Reads every document without the checks of [`lint`](crate::lint()); for tests.
 pub fn parse(text: &str) -> Vec<(Option<Profile>, Vec<Finding>)> {
     let parse = |node: &YamlNode| {
-        let (profile, report) = Report::read(node, read_parts::profile);
+        let (profile, report) = DocumentFindings::read(node, read_parts::profile);
         (profile, report.findings)
     };
     match yaml::documents(text) {
@@ -53,7 +53,7 @@ pub fn parse(text: &str) -> Vec<(Option<Profile>, Vec<Finding>)> {
 
 fn document(node: &YamlNode, check: impl Fn(&Profile) -> Vec<Finding>) -> Document {
     let is_sound = |findings: &[Finding]| findings.iter().all(|f| f.severity != Severity::Error);
-    let (profile, mut report) = Report::read(node, read_parts::profile);
+    let (profile, mut report) = DocumentFindings::read(node, read_parts::profile);
     let mut lints: Vec<Finding> = profile.iter().flat_map(crate::lint).collect();
     if is_sound(&lints) {
         lints.extend(profile.iter().flat_map(check));

@@ -132,7 +132,7 @@ pub struct Now {
     /// The cluster clock.
     pub cluster: UnixMs,
     /// How long this replica has been in contact with a quorum without interruption.
-    pub in_touch: Duration,
+    pub contact_duration: Duration,
 }
 
 /// The applied state of one credential on this replica.
@@ -496,7 +496,7 @@ impl Owner {
     fn unsettled(&self, facts: &Facts) -> Option<(TicketId, Command)> {
         let credential = facts.credential.as_deref()?;
         let ticket = credential.open_ticket()?.id;
-        let end = recovery::settle(credential, self.journal.as_ref(), self.me)?;
+        let end = recovery::ticket_outcome(credential, self.journal.as_ref(), self.me)?;
         Some((ticket, end))
     }
 
@@ -593,7 +593,7 @@ impl Owner {
                 .and(facts.credential.as_ref())
                 .and_then(|c| c.due())
                 .map(|(due, _)| (due + self.clock_lead).since(now.cluster))
-                .map(|left| left.max(facts.recovery_grace.saturating_sub(now.in_touch)))
+                .map(|left| left.max(facts.recovery_grace.saturating_sub(now.contact_duration)))
                 .map(|left| self.retry_at.max(mono + left)),
             OwnerStage::GrantUnknown(flight) => {
                 let end = mono + flight.deadline.remaining(now.clocks);
@@ -625,7 +625,8 @@ impl Flight {
         let shard_epoch = facts.owned?;
         let refresh = credential.refresh.as_ref()?;
         let (due, reason) = credential.due()?;
-        let is_due = due + clock_lead <= now.cluster && facts.recovery_grace <= now.in_touch;
+        let is_due =
+            due + clock_lead <= now.cluster && facts.recovery_grace <= now.contact_duration;
         is_due.then(|| Self {
             ticket: fresh(),
             attempt: credential.attempt.next(),

@@ -58,7 +58,7 @@ impl Freshness {
     }
 
     /// Duration of the current contact with the leader; zero without contact.
-    pub fn in_touch(&self, now: MonoMs) -> Duration {
+    pub fn contact_duration(&self, now: MonoMs) -> Duration {
         let unbroken = self.contact.filter(|(_, last)| self.is_near(*last, now));
         unbroken.map_or(Duration::ZERO, |(since, _)| now.since(since))
     }
@@ -103,12 +103,12 @@ pub enum ReadDecision {
     /// Wait until this position is applied, with a timeout: the reader has seen it on another replica.
     WaitFor(Position),
     /// Send the reader to another replica.
-    Refuse(Unfit),
+    Refuse(ReadRefusal),
 }
 
 /// Why a replica may not answer reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum ReadRefusal {
     /// The replica has not caught up with a leader since its start.
     #[error("this replica has not caught up with a leader yet")]
     NeverCaughtUp,
@@ -126,8 +126,10 @@ pub fn admit(
     max_staleness: Duration,
 ) -> ReadDecision {
     match (staleness, min_generation) {
-        (None, _) => ReadDecision::Refuse(Unfit::NeverCaughtUp),
-        (Some(stale), _) if stale > max_staleness => ReadDecision::Refuse(Unfit::CutOff(stale)),
+        (None, _) => ReadDecision::Refuse(ReadRefusal::NeverCaughtUp),
+        (Some(stale), _) if stale > max_staleness => {
+            ReadDecision::Refuse(ReadRefusal::CutOff(stale))
+        }
         (Some(_), Some(seen)) if seen > applied => ReadDecision::WaitFor(seen),
         (Some(_), _) => ReadDecision::Serve,
     }
@@ -158,13 +160,13 @@ mod tests {
                 "cut off, even for a reader behind",
                 Some(MINUTE * 2),
                 at(1),
-                ReadDecision::Refuse(Unfit::CutOff(MINUTE * 2)),
+                ReadDecision::Refuse(ReadRefusal::CutOff(MINUTE * 2)),
             ),
             (
                 "never in touch",
                 None,
                 None,
-                ReadDecision::Refuse(Unfit::NeverCaughtUp),
+                ReadDecision::Refuse(ReadRefusal::NeverCaughtUp),
             ),
         ] {
             assert_eq!(
@@ -190,7 +192,7 @@ mod tests {
     #[test]
     fn a_break_begins_the_time_in_touch_anew() {
         let mut freshness = Freshness::new(Duration::from_millis(100));
-        assert_eq!(freshness.in_touch(MonoMs(5)), Duration::ZERO);
+        assert_eq!(freshness.contact_duration(MonoMs(5)), Duration::ZERO);
         for (asked, answered, at, expected) in [
             (990, 1_000, 1_000, 0),
             (1_080, 1_089, 1_179, 179),
@@ -202,7 +204,7 @@ mod tests {
         ] {
             freshness.caught_up(MonoMs(asked), MonoMs(answered));
             let expected = Duration::from_millis(expected);
-            assert_eq!(freshness.in_touch(MonoMs(at)), expected, "{asked}");
+            assert_eq!(freshness.contact_duration(MonoMs(at)), expected, "{asked}");
         }
     }
 

@@ -64,7 +64,7 @@ pub fn recover_one(
     if let Some(credential) = credential
         && open.is_some_and(|ticket| ticket.session != me.session)
     {
-        todo.propose.extend(settle(credential, entry, me));
+        todo.propose.extend(ticket_outcome(credential, entry, me));
     }
     let Some(entry) = entry else {
         return todo;
@@ -86,7 +86,7 @@ pub fn recover_one(
 
 /// The outcome of the credential's open ticket, if this replica knows it. Only valid while no mint is
 /// running for it.
-pub(crate) fn settle(
+pub(crate) fn ticket_outcome(
     credential: &Credential,
     entry: Option<&JournalEntry>,
     me: Identity,
@@ -113,7 +113,7 @@ pub fn can_settle(credential: &Credential, entry: Option<&JournalEntry>, me: Ide
     credential
         .open_ticket()
         .is_some_and(|ticket| ticket.session == me.session)
-        && settle(credential, entry, me).is_some()
+        && ticket_outcome(credential, entry, me).is_some()
 }
 
 /// Whether `entry` is no longer needed, according to the state at `position`. A state before the

@@ -24,7 +24,7 @@ struct Bench {
     lagging: Option<Facts>,
     owner: Owner,
     clocks: Clocks,
-    in_touch: Duration,
+    contact_duration: Duration,
     is_admitted: bool,
     tickets: u128,
     proposed: Vec<Command>,
@@ -48,7 +48,7 @@ impl Bench {
                 boot: MonoMs(9_000),
                 wall: UnixMs(1_000_000),
             },
-            in_touch: Duration::from_secs(3_600),
+            contact_duration: Duration::from_secs(3_600),
             is_admitted: true,
             tickets: 100,
             proposed: Vec::new(),
@@ -82,7 +82,7 @@ impl Bench {
         let now = Now {
             clocks: self.clocks,
             cluster: self.world.clock,
-            in_touch: self.in_touch,
+            contact_duration: self.contact_duration,
         };
         let mut facts = self.facts();
         facts.is_admitted = self.is_admitted;
@@ -433,15 +433,15 @@ fn a_doubt_is_not_ended_at_the_moment_in_which_a_majority_is_back() {
     bench.step(Event::Minted(Err(unclear)));
     bench.answer();
     assert!(matches!(bench.phase(), Phase::InDoubt(_)));
-    bench.in_touch = Duration::ZERO;
+    bench.contact_duration = Duration::ZERO;
     assert_eq!(bench.sleep(), [""; 0], "out of touch when its time comes");
-    bench.in_touch = RECOVERY_GRACE - Duration::from_millis(70);
+    bench.contact_duration = RECOVERY_GRACE - Duration::from_millis(70);
     assert_eq!(
         bench.sleep(),
         [""; 0],
         "others may yet hand in what they have"
     );
-    bench.in_touch = RECOVERY_GRACE;
+    bench.contact_duration = RECOVERY_GRACE;
     let since = bench.clocks.mono;
     assert_eq!(bench.sleep(), ["grant-ticket"]);
     assert_eq!(bench.clocks.mono.since(since), Duration::from_millis(70));
@@ -450,7 +450,7 @@ fn a_doubt_is_not_ended_at_the_moment_in_which_a_majority_is_back() {
 #[test]
 fn a_mint_that_is_not_in_doubt_does_not_wait() {
     let mut bench = Bench::new();
-    bench.in_touch = Duration::ZERO;
+    bench.contact_duration = Duration::ZERO;
     assert_eq!(bench.step(Event::Changed), ["grant-ticket"]);
 }
 

@@ -39,7 +39,7 @@ const LINGER_PROPOSALS_MAX: usize = 16;
 
 /// Why a proposal has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Rejection {
+pub(crate) enum SubmitError {
     /// The proposal is in no log: this replica is not the leader, or does not know the cluster time yet.
     #[error("not the leader, or the cluster clock is not synchronized yet")]
     NotLeader,
@@ -54,7 +54,7 @@ pub(crate) enum Rejection {
 struct Waiting {
     proposal: Proposal,
     bytes: usize,
-    answer: oneshot::Sender<Result<Answer, Rejection>>,
+    answer: oneshot::Sender<Result<Answer, SubmitError>>,
 }
 
 /// Writes proposals into the local log.
@@ -79,11 +79,11 @@ impl Batcher {
     }
 
     /// Writes a proposal into the log if this replica is the leader, and waits for its outcome.
-    pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Answer, Rejection> {
+    pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Answer, SubmitError> {
         let bytes = encoded_len(&proposal);
         if bytes > PROPOSAL_BYTES_MAX {
             let problem = format!("{bytes} bytes in one command; at most {PROPOSAL_BYTES_MAX} fit");
-            return Err(Rejection::NotTaken(problem));
+            return Err(SubmitError::NotTaken(problem));
         }
         let (answer, wait) = oneshot::channel();
         let waiting = Waiting {
@@ -92,10 +92,10 @@ impl Batcher {
             answer,
         };
         if self.queue.send(waiting).await.is_err() {
-            return Err(Rejection::NotTaken("the replica is stopping".to_owned()));
+            return Err(SubmitError::NotTaken("the replica is stopping".to_owned()));
         }
         wait.await
-            .unwrap_or_else(|_| Err(Rejection::Unknown("the replica stopped".to_owned())))
+            .unwrap_or_else(|_| Err(SubmitError::Unknown("the replica stopped".to_owned())))
     }
 }
 
@@ -138,7 +138,7 @@ async fn gather(
         let is_open = leads(&raft) && !is_closed.load(Ordering::Relaxed);
         let stamp = if is_open { stamper.stamp() } else { None };
         let Some(at) = stamp else {
-            answer_all(answers, &Rejection::NotLeader);
+            answer_all(answers, &SubmitError::NotLeader);
             continue;
         };
         let entry = EncodedBatch::new(&Batch { at, proposals }, stamper.feature_level());
@@ -146,8 +146,8 @@ async fn gather(
         let written = raft.client_write_ff(entry).await;
         tokio::spawn(async move {
             match written {
-                Ok(written) => settle(&raft, written, answers).await,
-                Err(e) => answer_all(answers, &Rejection::Unknown(e.to_string())),
+                Ok(written) => await_outcome(&raft, written, answers).await,
+                Err(e) => answer_all(answers, &SubmitError::Unknown(e.to_string())),
             }
             drop(slot);
         });
@@ -184,7 +184,7 @@ fn leads(raft: &Raft) -> bool {
 
 /// Waits for the outcome of an entry, as long as this replica leads. After that, the entry may still have
 /// been committed, even if Raft reports that it was rejected: a snapshot of the next leader may contain it.
-async fn settle(
+async fn await_outcome(
     raft: &Raft,
     written: impl Future<Output = Result<ClientWriteResult<TypeConfig>, impl Sized>>,
     answers: Answers,
@@ -198,15 +198,15 @@ async fn settle(
         biased;
         written = written => match written {
             Ok(Ok(response)) => response,
-            Ok(Err(e)) => return answer_all(answers, &Rejection::Unknown(e.to_string())),
+            Ok(Err(e)) => return answer_all(answers, &SubmitError::Unknown(e.to_string())),
             Err(_) => {
                 let stopped = "the replica stopped".to_owned();
-                return answer_all(answers, &Rejection::Unknown(stopped));
+                return answer_all(answers, &SubmitError::Unknown(stopped));
             }
         },
         () = deposed => {
             let deposed = "leadership lost".to_owned();
-            return answer_all(answers, &Rejection::Unknown(deposed));
+            return answer_all(answers, &SubmitError::Unknown(deposed));
         }
     };
     for (answer, given) in answers.into_iter().zip(response.data) {
@@ -215,9 +215,9 @@ async fn settle(
     }
 }
 
-type Answers = Vec<oneshot::Sender<Result<Answer, Rejection>>>;
+type Answers = Vec<oneshot::Sender<Result<Answer, SubmitError>>>;
 
-fn answer_all(answers: Answers, rejection: &Rejection) {
+fn answer_all(answers: Answers, rejection: &SubmitError) {
     for answer in answers {
         drop(answer.send(Err(rejection.clone())));
     }

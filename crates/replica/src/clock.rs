@@ -12,12 +12,12 @@ use crate::mutex::lock;
 
 /// The cluster clock of this process. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Timekeeper {
+pub(crate) struct SharedClock {
     clock: Arc<dyn Clock>,
     cluster: Arc<Mutex<ClusterClock>>,
 }
 
-impl Timekeeper {
+impl SharedClock {
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_machine_that_slept_knows_how_late_it_is() {
-        let time = Timekeeper::new(Arc::new(Slept));
+        let time = SharedClock::new(Arc::new(Slept));
         lock(&time.cluster).observe(UnixMs(1_000_000), MonoMs(5_000));
         let slept = time.now().since(UnixMs(1_000_000));
         assert!(slept > Duration::from_secs(3_590), "{slept:?}");

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::admission::JoinTicket;
+use evermint_core::admission::PinnedJoinToken;
 use evermint_core::port::Clock;
 use evermint_core::secret::{DataKeyId, WrappedKey};
 use evermint_core::settings::Settings;
@@ -74,7 +74,7 @@ pub struct BuiltInTls {
     /// Lifetime of a certificate, at least a second; it is renewed after half of it.
     pub lifetime: Duration,
     /// Join token, needed once.
-    pub ticket: Option<JoinTicket>,
+    pub join_token: Option<PinnedJoinToken>,
 }
 
 /// Files for mutual TLS, in PEM.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use evermint_core::id::InstallationId;
 
-use crate::clock::Timekeeper;
+use crate::clock::SharedClock;
 use crate::durable::{Damage, Store, SyncPolicy, create_dir};
 use crate::error::Error;
 use crate::identity::DiskIdentity;
@@ -19,19 +19,19 @@ pub(crate) const STORE: &str = "raft";
 const INSTALLATION: &[u8] = b"installation";
 
 /// Everything on the disk of a replica, open and checked.
-pub(crate) struct Disk {
+pub(crate) struct DataDir {
     pub(crate) identity: DiskIdentity,
     pub(crate) store: Store,
     pub(crate) log: LogStore,
     pub(crate) machine: Machine,
 }
 
-impl Disk {
+impl DataDir {
     /// Opens the data directory, or creates a new one.
     ///
     /// # Errors
     /// As [`Node::start`](crate::Node::start).
-    pub(crate) async fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Self, Error> {
+    pub(crate) async fn open(path: &Path, cache: u64, clock: SharedClock) -> Result<Self, Error> {
         let path = path.to_owned();
         let opening = tokio::task::spawn_blocking(move || open(&path, cache, clock));
         // sled panics on some kinds of damage.
@@ -42,7 +42,7 @@ impl Disk {
     }
 }
 
-fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Disk, Error> {
+fn open(path: &Path, cache: u64, clock: SharedClock) -> Result<DataDir, Error> {
     create_dir(path)?;
     let (store_path, guard_path) = (path.join(STORE), path.join(GUARD));
     let mut known = DiskIdentity::read(&path.join(IDENTITY))?;
@@ -58,7 +58,7 @@ fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Disk, Error> {
     let mut machine = Machine::open(&store, clock)?;
     log.follow(machine.written.clone());
     machine.follow(log.synced.clone());
-    let cut = log.extent().purged.map(|mark| mark.index);
+    let cut = log.extent().purged.map(|stored_id| stored_id.index);
     let applied = machine.applied().map(|id| id.index);
     if cut > applied {
         let problem = format!("applied up to {applied:?}, but the log is cut off at {cut:?}");
@@ -70,7 +70,7 @@ fn open(path: &Path, cache: u64, clock: Timekeeper) -> Result<Disk, Error> {
         // Written last: an identity means that all other files are complete.
         identity.write(&path.join(IDENTITY))?;
     }
-    Ok(Disk {
+    Ok(DataDir {
         identity,
         store,
         log,

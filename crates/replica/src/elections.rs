@@ -19,7 +19,7 @@ use crate::local::Local;
 
 /// Set when a voter refused this replica because the voter's log is longer. This replica leaves the next
 /// election to others.
-pub(crate) type Behind = Arc<AtomicBool>;
+pub(crate) type LogBehindFlag = Arc<AtomicBool>;
 
 /// The facts that decide whether to stand for election.
 struct ElectionFacts {
@@ -32,7 +32,7 @@ struct ElectionFacts {
 }
 
 /// Stands for election when the timeout has passed, until the replica stops.
-pub(crate) async fn run(local: Arc<Local>, behind: Behind) {
+pub(crate) async fn run(local: Arc<Local>, behind: LogBehindFlag) {
     let timing = local.timing;
     let mut timeout = draw(&timing);
     loop {

@@ -7,8 +7,8 @@
 //! *Order of writes.* The guard never claims data that is not durable: a claim grows only after the sync that
 //! covers it, and is reduced durably before entries are removed. So a crash at any point is safe.
 //!
-//! *Cost.* [`Guard::settle`] returns when the claims are durable; only votes and truncations, which are rare,
-//! wait for that. Appends use [`Guard::trail`], which writes the claims on a separate thread, at most every
+//! *Cost.* [`Guard::write_durably`] returns when the claims are durable; only votes and truncations, which are rare,
+//! wait for that. Appends use [`Guard::write_later`], which writes the claims on a separate thread, at most every
 //! 100 ms, so that a commit needs one sync instead of two. Entries of that time are not guarded against a store
 //! that loses them *in spite of* its sync.
 //!
@@ -30,37 +30,37 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{oneshot, watch};
 
 use crate::durable::{Damage, StoreError, SyncPolicy, write_file};
-use crate::stored::{Ballot, Mark};
+use crate::stored::{Ballot, StoredLogId};
 
 /// Size of one block. Disks write it as a whole; the checksum detects an exception.
 const SLOT: usize = 4_096;
 /// Time between two writes that nothing waits for.
-const TRAIL_EVERY: Duration = Duration::from_millis(100);
+const LAZY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 const MAGIC: &[u8; 8] = b"evmguard";
 
 /// The minimum content of the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Claims {
+pub(crate) struct GuardClaims {
     /// The layout of the store.
     pub(crate) format: u32,
     pub(crate) vote: Option<Ballot>,
     /// The last entry, stored or purged.
-    pub(crate) last: Option<Mark>,
+    pub(crate) last: Option<StoredLogId>,
     /// The last purged entry.
-    pub(crate) purged: Option<Mark>,
+    pub(crate) purged: Option<StoredLogId>,
 }
 
 type WriteReply = oneshot::Sender<io::Result<()>>;
 
 /// The guard record of one store.
 pub(crate) struct Guard {
-    queue: mpsc::Sender<(Claims, Option<WriteReply>)>,
+    queue: mpsc::Sender<(GuardClaims, Option<WriteReply>)>,
     failed: Arc<AtomicBool>,
 }
 
 impl Guard {
     /// The claims in the file; `None` if there is no file.
-    pub(crate) fn read(path: &Path) -> Result<Option<Claims>, StoreError> {
+    pub(crate) fn read(path: &Path) -> Result<Option<GuardClaims>, StoreError> {
         match std::fs::read(path) {
             Ok(bytes) => newest(&bytes)
                 .map(|(_, claims)| Some(claims))
@@ -74,7 +74,7 @@ impl Guard {
     /// left to write.
     pub(crate) fn open(
         path: &Path,
-        claims: Claims,
+        claims: GuardClaims,
         policy: SyncPolicy,
         writes: watch::Sender<()>,
     ) -> Result<Self, StoreError> {
@@ -112,7 +112,7 @@ impl Guard {
     ///
     /// # Errors
     /// If an earlier write of the file failed.
-    pub(crate) fn trail(&self, claims: Claims) -> io::Result<()> {
+    pub(crate) fn write_later(&self, claims: GuardClaims) -> io::Result<()> {
         if self.failed.load(Ordering::Acquire) {
             return Err(io::Error::other("the guard record could not be written"));
         }
@@ -122,7 +122,7 @@ impl Guard {
     }
 
     /// Writes `claims` to the file, and returns when they are durable.
-    pub(crate) async fn settle(&self, claims: Claims) -> Result<(), StoreError> {
+    pub(crate) async fn write_durably(&self, claims: GuardClaims) -> Result<(), StoreError> {
         let (done, wait) = oneshot::channel();
         // If the thread has ended, the queue drops `done`, which ends the wait.
         drop(self.queue.send((claims, Some(done))));
@@ -143,7 +143,7 @@ struct GuardWriter {
 }
 
 impl GuardWriter {
-    fn run(mut self, requests: &mpsc::Receiver<(Claims, Option<WriteReply>)>) {
+    fn run(mut self, requests: &mpsc::Receiver<(GuardClaims, Option<WriteReply>)>) {
         let mut next = Instant::now();
         while let Ok((mut newest, done)) = requests.recv() {
             let mut waiting: Vec<WriteReply> = done.into_iter().collect();
@@ -155,7 +155,7 @@ impl GuardWriter {
                 newest = claims;
                 waiting.extend(done);
             }
-            next = Instant::now() + TRAIL_EVERY;
+            next = Instant::now() + LAZY_WRITE_INTERVAL;
             let result = self.write(&newest).map_err(|e| e.to_string());
             if let Err(error) = &result {
                 tracing::error!(path = %self.path.display(), error, "cannot write the guard record");
@@ -167,7 +167,7 @@ impl GuardWriter {
         }
     }
 
-    fn write(&mut self, claims: &Claims) -> io::Result<()> {
+    fn write(&mut self, claims: &GuardClaims) -> io::Result<()> {
         if self.failed.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier write failed"));
         }
@@ -180,7 +180,7 @@ impl GuardWriter {
 }
 
 /// A slot: magic, number, length, claims, zeros, checksum.
-fn slot(number: u64, claims: &Claims) -> Vec<u8> {
+fn slot(number: u64, claims: &GuardClaims) -> Vec<u8> {
     let claims = encode(claims);
     let len = u16::try_from(claims.len()).expect("claims are short");
     let mut bytes = Vec::with_capacity(SLOT);
@@ -195,12 +195,12 @@ fn slot(number: u64, claims: &Claims) -> Vec<u8> {
 }
 
 /// Returns the valid slot with the highest number.
-fn newest(bytes: &[u8]) -> Option<(u64, Claims)> {
+fn newest(bytes: &[u8]) -> Option<(u64, GuardClaims)> {
     let slots = bytes.chunks_exact(SLOT).filter_map(parse);
     slots.max_by_key(|(number, _)| *number)
 }
 
-fn parse(slot: &[u8]) -> Option<(u64, Claims)> {
+fn parse(slot: &[u8]) -> Option<(u64, GuardClaims)> {
     let (body, sum) = slot.split_at_checked(SLOT - 4)?;
     if u32::from_be_bytes(sum.try_into().ok()?) != crc32c::crc32c(body) {
         return None;
@@ -217,15 +217,15 @@ fn parse(slot: &[u8]) -> Option<(u64, Claims)> {
 mod tests {
     use super::*;
 
-    fn claims(index: u64) -> Claims {
-        Claims {
+    fn claims(index: u64) -> GuardClaims {
+        GuardClaims {
             format: 1,
-            last: Some(Mark {
+            last: Some(StoredLogId {
                 term: 1,
                 leader: 1,
                 index,
             }),
-            ..Claims::default()
+            ..GuardClaims::default()
         }
     }
 
@@ -236,7 +236,9 @@ mod tests {
             .build()
             .unwrap();
         for index in 2..=last {
-            runtime.block_on(guard.settle(claims(index))).unwrap();
+            runtime
+                .block_on(guard.write_durably(claims(index)))
+                .unwrap();
         }
     }
 
@@ -258,7 +260,7 @@ mod tests {
         let (writes, mut writing) = watch::channel(());
         let guard = Guard::open(&path, claims(1), SyncPolicy::Durable, writes).unwrap();
         for index in 2..=200 {
-            guard.trail(claims(index)).unwrap();
+            guard.write_later(claims(index)).unwrap();
         }
         drop(guard);
         let runtime = tokio::runtime::Builder::new_current_thread()

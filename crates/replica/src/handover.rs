@@ -14,7 +14,7 @@ use crate::local::Local;
 use crate::members;
 
 /// Interval between checks of the other logs.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Hands over leadership to another voter, if this replica leads. New writes wait for the next leader
 /// meanwhile.
@@ -33,7 +33,7 @@ pub(crate) async fn run(local: &Local) {
 async fn hand_over(local: &Local) -> ReplicaId {
     loop {
         let Some(successor) = successor(local) else {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         };
         if let Err(error) = ask(local, successor).await {

@@ -13,14 +13,14 @@ use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
-use evermint_proto::replica::v1::beat_response::Result as HeartbeatResult;
+use evermint_proto::replica::v1::heartbeat_response::Result as HeartbeatResult;
 
 use crate::digests::{Differs, StateDigest};
 use crate::error::Error;
 use crate::local::Local;
 use crate::members;
 use crate::peer_status::{BackupStatus, HeartbeatReport, health_from_wire, health_to_wire, names};
-use crate::peers::Lane;
+use crate::peers::TrafficClass;
 
 /// Maximum number of positions that a slow replica still has to reach; the oldest are removed first.
 const PENDING_MAX: usize = 64;
@@ -36,7 +36,7 @@ pub(crate) async fn run(local: Arc<Local>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {
-                local.note_applied(local.views.state().meta.position);
+                local.record_applied(local.views.state().meta.position);
                 let bound = local.timing.status_interval * 2;
                 match tokio::time::timeout(bound, send_status(&local)).await {
                     Ok(Ok(Some(contact))) => pending.push_back(contact),
@@ -84,8 +84,8 @@ pub(crate) async fn send_status(local: &Local) -> Result<Option<(Position, MonoM
     let mut client = local.client(leader)?;
     let response = client.beat(request(local, leader)).await;
     let response = response.map_err(|e| e.to_string())?;
-    let pulse = match response.into_inner().result {
-        Some(HeartbeatResult::Pulse(pulse)) => pulse,
+    let leader_status = match response.into_inner().result {
+        Some(HeartbeatResult::LeaderStatus(leader_status)) => leader_status,
         Some(HeartbeatResult::NotMember(_)) => {
             if !local.removed.swap(true, Ordering::Relaxed) {
                 tracing::error!(replica = %local.me.replica, "was removed from the cluster");
@@ -95,17 +95,17 @@ pub(crate) async fn send_status(local: &Local) -> Result<Option<(Position, MonoM
         Some(HeartbeatResult::NotLeader(_)) | None => return Ok(None),
     };
     local.removed.store(false, Ordering::Relaxed);
-    if pulse.differs {
-        stop_as_different(local);
+    if leader_status.differs {
+        stop_diverged(local);
         return Ok(None);
     }
-    let pushed = local.clock.synchronize(UnixMs(pulse.clock_ms));
+    let pushed = local.clock.synchronize(UnixMs(leader_status.clock_ms));
     local.views.clock_pushed(pushed);
-    local.peer_status.set_reports(pulse.reports);
+    local.peer_status.set_reports(leader_status.reports);
     local
         .peer_status
-        .set_health(health_from_wire(pulse.replica_health));
-    Ok(pulse.confirmed.map(|confirmed| {
+        .set_health(health_from_wire(leader_status.replica_health));
+    Ok(leader_status.confirmed.map(|confirmed| {
         let age = std::time::Duration::from_millis(confirmed.age_ms);
         (Position(confirmed.position), asked - age)
     }))
@@ -113,20 +113,24 @@ pub(crate) async fn send_status(local: &Local) -> Result<Option<(Position, MonoM
 
 /// Sends a heartbeat to a replica at `address`, which need not be the leader: both then know each other's
 /// address.
-pub(crate) async fn tell(local: &Local, replica: ReplicaId, address: &str) -> Result<(), String> {
-    let mut client = local.peers.client(replica, address, Lane::Bulk)?;
+pub(crate) async fn announce_address(
+    local: &Local,
+    replica: ReplicaId,
+    address: &str,
+) -> Result<(), String> {
+    let mut client = local.peers.client(replica, address, TrafficClass::Bulk)?;
     let told = client.beat(request(local, replica)).await;
     told.map(|_| ()).map_err(|e| e.message().to_owned())
 }
 
-fn request(local: &Local, to: ReplicaId) -> wire::BeatRequest {
+fn request(local: &Local, to: ReplicaId) -> wire::HeartbeatRequest {
     let digest = local.views.digests().newest().unwrap_or_default();
-    wire::BeatRequest {
+    wire::HeartbeatRequest {
         envelope: local.peer_status.envelope(to),
         session: local.session.0.to_be_bytes().to_vec().into(),
         applied: local.views.state().meta.position.0,
         draining: local.draining.load(Ordering::Relaxed),
-        erased: local.erased().0,
+        purged: local.purged().0,
         keks: local.keks.clone(),
         feature_level: FEATURE_LEVEL,
         digest_index: digest.index,
@@ -139,7 +143,7 @@ fn request(local: &Local, to: ReplicaId) -> wire::BeatRequest {
 pub(crate) fn answer(
     local: &Local,
     from: ReplicaId,
-    request: &wire::BeatRequest,
+    request: &wire::HeartbeatRequest,
 ) -> HeartbeatResult {
     if !local.leads() {
         return HeartbeatResult::NotLeader(wire::Empty {});
@@ -160,14 +164,14 @@ pub(crate) fn answer(
             at: local.clock.boot(),
             wall: UnixMs(request.envelope.as_ref().map_or(0, |e| e.wall_ms)),
             applied: Position(request.applied),
-            erased: Position(request.erased),
+            purged: Position(request.purged),
             keks: names(request.keks.clone()),
             feature_level: request.feature_level,
             backups: BackupStatus::from_wire(request.backups.clone()),
         };
         local.peer_status.set_report(from, report);
     }
-    HeartbeatResult::Pulse(wire::Pulse {
+    HeartbeatResult::LeaderStatus(wire::LeaderStatus {
         differs: differs(local, from, request),
         clock_ms: local.stamper.stamp().unwrap_or(local.clock.now()).0,
         confirmed: local.confirmed().map(|confirmed| wire::Confirmed {
@@ -181,7 +185,7 @@ pub(crate) fn answer(
 
 /// Whether the state of the sender differs from that of the majority. Stops this replica if its own
 /// state does.
-fn differs(local: &Local, from: ReplicaId, request: &wire::BeatRequest) -> bool {
+fn differs(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> bool {
     // A new replica has no state yet, and reports index 0. A restored cluster has a state at that index.
     if request.digest_index == 0 {
         return false;
@@ -204,13 +208,13 @@ fn differs(local: &Local, from: ReplicaId, request: &wire::BeatRequest) -> bool 
             true
         }
         Some(Differs::Own) => {
-            stop_as_different(local);
+            stop_diverged(local);
             false
         }
     }
 }
 
-fn stop_as_different(local: &Local) {
+fn stop_diverged(local: &Local) {
     if !local.differs.swap(true, Ordering::Relaxed) {
         tracing::error!(replica = %local.me.replica, "{}", Error::Differs);
     }

@@ -20,16 +20,16 @@ use crate::error::Error;
 use crate::identity::{ClusterId, DiskIdentity, Member};
 use crate::local::Local;
 use crate::peer_status::names;
-use crate::peers::Peers;
+use crate::peers::PeerClients;
 use crate::raft::Peer;
 use crate::security::{Security, sign_join};
 use crate::{propose, upgrade};
 
 /// Delay between two rounds over all peers.
-const ASK_EVERY: Duration = Duration::from_millis(300);
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Interval between checks for a leader.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The id that the first replica of a cluster gets from the log.
 pub(crate) const FIRST_REPLICA: ReplicaId = ReplicaId(1);
@@ -39,9 +39,9 @@ pub(crate) const FIRST_REPLICA: ReplicaId = ReplicaId(1);
 /// # Errors
 /// [`Error::WrongKek`] if this replica cannot decrypt the cluster's data keys; [`Error::Config`] if the
 /// cluster refuses it.
-pub(crate) async fn find_place(
+pub(crate) async fn join_or_bootstrap(
     config: &Config,
-    peers: &Peers,
+    peers: &PeerClients,
     security: &Security,
     identity: &DiskIdentity,
     peer_address: &str,
@@ -64,8 +64,8 @@ pub(crate) async fn find_place(
                 Ok(answer) if answer.replica != 0 => {
                     match joiner.join(peer, &answer.challenge).await {
                         Ok(member) => return Ok(member),
-                        Err(Unjoined::Never(error)) => return Err(error),
-                        Err(Unjoined::NotYet(error)) => {
+                        Err(JoinError::Permanent(error)) => return Err(error),
+                        Err(JoinError::Transient(error)) => {
                             waits.push(format!("cannot join through {peer} yet: {error}"));
                         }
                     }
@@ -77,7 +77,7 @@ pub(crate) async fn find_place(
         let hellos: Result<Vec<_>, _> = hellos.into_iter().collect();
         if let Some(expect) = joiner.expect()
             && let Ok(hellos) = hellos
-            && may_found(expect, (identity.installation, peer_address), &hellos)
+            && should_bootstrap(expect, (identity.installation, peer_address), &hellos)
         {
             return Ok(identity.first_replica());
         }
@@ -89,13 +89,13 @@ pub(crate) async fn find_place(
             tracing::info!("in no cluster yet: {waits}");
             waiting = waits;
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
 /// Whether the replica `me` starts the cluster: no other replica is in a cluster, enough of them have found
 /// each other, and it has the smallest address of those that may start one.
-fn may_found(
+fn should_bootstrap(
     expect: usize,
     (me, peer_address): (InstallationId, &str),
     others: &[wire::HelloResponse],
@@ -108,29 +108,29 @@ fn may_found(
         .map(|other| (&other.installation[..], other))
         .collect();
     let goes_first = |other: &&wire::HelloResponse| {
-        other.replica != 0 || other.would_found && other.peer_address.as_str() < peer_address
+        other.replica != 0 || other.would_bootstrap && other.peer_address.as_str() < peer_address
     };
     others.len() + 1 >= expect && !others.into_values().any(|other| goes_first(&other))
 }
 
 /// Result of a failed join.
-enum Unjoined {
+enum JoinError {
     /// A retry may succeed.
-    NotYet(String),
+    Transient(String),
     /// An operator has to correct something first.
-    Never(Error),
+    Permanent(Error),
 }
 
-impl From<String> for Unjoined {
+impl From<String> for JoinError {
     fn from(problem: String) -> Self {
-        Self::NotYet(problem)
+        Self::Transient(problem)
     }
 }
 
 /// A replica that wants to join a cluster.
 struct Joiner<'a> {
     config: &'a Config,
-    peers: &'a Peers,
+    peers: &'a PeerClients,
     security: &'a Security,
     identity: &'a DiskIdentity,
     peer_address: &'a str,
@@ -139,12 +139,15 @@ struct Joiner<'a> {
 impl Joiner<'_> {
     /// Number of replicas that start a cluster together. A replica with a join token never starts one.
     fn expect(&self) -> Option<usize> {
-        let has_ticket = self.security.built_in().is_some_and(|b| b.ticket.is_some());
-        self.config.expect().filter(|_| !has_ticket)
+        let has_join_token = self
+            .security
+            .built_in()
+            .is_some_and(|b| b.join_token.is_some());
+        self.config.expect().filter(|_| !has_join_token)
     }
 
-    async fn join(&self, peer: &str, challenge: &[u8]) -> Result<Member, Unjoined> {
-        let never = |problem| Unjoined::Never(Error::Config(problem));
+    async fn join(&self, peer: &str, challenge: &[u8]) -> Result<Member, JoinError> {
+        let permanent = |problem| JoinError::Permanent(Error::Config(problem));
         let mut request = wire::JoinRequest {
             installation: self.identity.installation.0.to_be_bytes().to_vec().into(),
             peer_address: self.peer_address.to_owned(),
@@ -154,12 +157,14 @@ impl Joiner<'_> {
             ..wire::JoinRequest::default()
         };
         if let Security::BuiltIn(built_in) = self.security {
-            let ticket = built_in.ticket.as_ref().ok_or_else(|| {
+            let join_token = built_in.join_token.as_ref().ok_or_else(|| {
                 let needed = Refusal::JoinTokenNeeded;
-                never(format!("{peer} is in a cluster: {needed}"))
+                permanent(format!("{peer} is in a cluster: {needed}"))
             })?;
-            request.token = ticket.token.expose().to_vec().into();
-            let asked = built_in.ask().map_err(Unjoined::Never)?;
+            request.token = join_token.token.expose().to_vec().into();
+            let asked = built_in
+                .certificate_request()
+                .map_err(JoinError::Permanent)?;
             request.certificate_request = asked.into();
         }
         sign_join(&self.config.keyring, challenge, &mut request);
@@ -168,19 +173,19 @@ impl Joiner<'_> {
         let answer = joining.await.map_err(|_| "no answer in time".to_owned())?;
         let answer = answer.map_err(|status| match status.code() {
             Code::PermissionDenied | Code::Unauthenticated => {
-                never(format!("{peer}: {}", status.message()))
+                permanent(format!("{peer}: {}", status.message()))
             }
-            _ => Unjoined::NotYet(status.message().to_owned()),
+            _ => JoinError::Transient(status.message().to_owned()),
         })?;
         let answer = answer.into_inner();
         if !answer.keks_lacking.is_empty() {
-            return Err(Unjoined::Never(Error::WrongKek {
+            return Err(JoinError::Permanent(Error::WrongKek {
                 lacking: names(answer.keks_lacking),
                 given: self.config.keyring.kek_names(),
             }));
         }
         if let Security::BuiltIn(built_in) = self.security {
-            built_in.answered(&answer)?;
+            built_in.store_join_response(&answer)?;
         }
         let cluster = <[u8; 16]>::try_from(&answer.cluster[..]);
         let cluster = cluster.map_err(|_| "an answer without a cluster".to_owned())?;
@@ -205,7 +210,7 @@ pub(crate) async fn bootstrap_if_first(
     let bootstrap = config.bootstrap.as_ref();
     let initialized = local.raft.is_initialized().await.map_err(|e| stopped(&e))?;
     if !initialized {
-        bootstrap.ok_or_else(unfinished)?;
+        bootstrap.ok_or_else(interrupted_bootstrap)?;
         let me = Peer::new(peer_address);
         let members = BTreeMap::from([(FIRST_REPLICA.0, me)]);
         let begun = local.raft.initialize(members).await;
@@ -213,10 +218,10 @@ pub(crate) async fn bootstrap_if_first(
     }
     while !is_bootstrapped(local) {
         if !local.leads() {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        let bootstrap = bootstrap.ok_or_else(unfinished)?;
+        let bootstrap = bootstrap.ok_or_else(interrupted_bootstrap)?;
         let command = Command::Bootstrap(Bootstrap {
             settings: bootstrap.settings.clone(),
             data_key: bootstrap.data_key,
@@ -242,7 +247,7 @@ fn is_bootstrapped(local: &Local) -> bool {
     local.views.state().meta.settings.is_some()
 }
 
-fn unfinished() -> Error {
+fn interrupted_bootstrap() -> Error {
     let problem = "the start of this cluster was interrupted: start this replica with its former \
                    settings once more";
     Error::Config(problem.to_owned())
@@ -288,11 +293,11 @@ mod tests {
 
     #[test]
     fn one_of_the_expected_replicas_starts_the_cluster() {
-        let other = |peer_address: &str, replica, would_found| wire::HelloResponse {
+        let other = |peer_address: &str, replica, would_bootstrap| wire::HelloResponse {
             peer_address: peer_address.to_owned(),
             installation: peer_address.as_bytes().to_vec().into(),
             replica,
-            would_found,
+            would_bootstrap,
             ..wire::HelloResponse::default()
         };
         let itself = wire::HelloResponse {
@@ -320,7 +325,7 @@ mod tests {
             ("a cluster", 2, vec![other("c", 1, false)], false),
         ] {
             let me = (InstallationId(7), "b");
-            assert_eq!(may_found(expect, me, &others), may, "{what}");
+            assert_eq!(should_bootstrap(expect, me, &others), may, "{what}");
         }
     }
 }

@@ -14,15 +14,15 @@ use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 use openraft::ServerState;
 use uuid::Uuid;
 
-use crate::batch::{Batcher, Rejection};
-use crate::clock::Timekeeper;
+use crate::batch::{Batcher, SubmitError};
+use crate::clock::SharedClock;
 use crate::config::{Config, RaftTiming};
 use crate::forward::Forwarder;
 use crate::identity::Member;
 use crate::leader_tasks::LeaderTasks;
 use crate::mutex::lock;
 use crate::peer_status::{BackupStatus, HeartbeatReport, PeerStatus};
-use crate::peers::{Lane, PeerClient, Peers};
+use crate::peers::{PeerClient, PeerClients, TrafficClass};
 use crate::raft::{Metrics, Raft, membership};
 use crate::refused::RefusedJoins;
 use crate::stamp::Stamper;
@@ -34,8 +34,8 @@ pub(crate) struct Local {
     pub(crate) session: SessionId,
     pub(crate) raft: Raft,
     pub(crate) views: Arc<Views>,
-    pub(crate) clock: Timekeeper,
-    pub(crate) peers: Peers,
+    pub(crate) clock: SharedClock,
+    pub(crate) peers: PeerClients,
     pub(crate) peer_status: Arc<PeerStatus>,
     pub(crate) batcher: Batcher,
     pub(crate) forwarder: Forwarder,
@@ -53,14 +53,14 @@ pub(crate) struct Local {
     pub(crate) refused: RefusedJoins,
     pub(crate) stamper: Stamper,
     /// The log contains nothing up to this position.
-    erased: AtomicU64,
+    purged: AtomicU64,
     freshness: Mutex<Freshness>,
-    confirmed: Mutex<Option<Confirmed>>,
+    confirmed: Mutex<Option<ConfirmedLeadership>>,
 }
 
 /// State of the cluster when a quorum last confirmed this replica as the leader.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Confirmed {
+pub(crate) struct ConfirmedLeadership {
     /// Time of the request since boot.
     pub(crate) as_of: MonoMs,
     /// The newest committed position at that time.
@@ -72,8 +72,8 @@ impl Local {
         me: Member,
         raft: Raft,
         views: Arc<Views>,
-        clock: Timekeeper,
-        peers: Peers,
+        clock: SharedClock,
+        peers: PeerClients,
         peer_status: Arc<PeerStatus>,
         config: &Config,
     ) -> Self {
@@ -104,19 +104,19 @@ impl Local {
             backups: Mutex::default(),
             refused: RefusedJoins::default(),
             stamper,
-            erased: AtomicU64::new(0),
+            purged: AtomicU64::new(0),
             freshness: Mutex::new(Freshness::new(timing.lost_after)),
             confirmed: Mutex::default(),
         }
     }
 
     /// The log contains nothing up to this position, as far as this session knows.
-    pub(crate) fn erased(&self) -> Position {
-        Position(self.erased.load(Ordering::Relaxed))
+    pub(crate) fn purged(&self) -> Position {
+        Position(self.purged.load(Ordering::Relaxed))
     }
 
-    pub(crate) fn erased_up_to(&self, position: Position) {
-        self.erased.fetch_max(position.0, Ordering::Relaxed);
+    pub(crate) fn set_purged(&self, position: Position) {
+        self.purged.fetch_max(position.0, Ordering::Relaxed);
     }
 
     /// The report of this replica about itself.
@@ -126,7 +126,7 @@ impl Local {
             at: self.clock.boot(),
             wall: self.clock.wall(),
             applied: self.views.state().meta.position,
-            erased: self.erased(),
+            purged: self.purged(),
             keks: self.keks.clone(),
             feature_level: FEATURE_LEVEL,
             backups: self.backups(),
@@ -185,11 +185,11 @@ impl Local {
     pub(crate) fn client(&self, replica: ReplicaId) -> Result<PeerClient, String> {
         let address = self.address(replica);
         let address = address.ok_or_else(|| format!("no address of replica {replica} is known"))?;
-        self.peers.client(replica, &address, Lane::Bulk)
+        self.peers.client(replica, &address, TrafficClass::Bulk)
     }
 
     /// Writes a command of the leader into the local log, without retries.
-    pub(crate) async fn submit(&self, command: Command) -> Result<Answer, Rejection> {
+    pub(crate) async fn submit(&self, command: Command) -> Result<Answer, SubmitError> {
         let proposal = Proposal {
             request: RequestId(Uuid::new_v4().as_u128()),
             by: None,
@@ -226,13 +226,13 @@ impl Local {
         // A confirmed leader sets the clock, as its entries do. Otherwise a leader that was just started would continue at
         // the time of its last entry, and serve expired tokens.
         self.views.clock_pushed(self.clock.synchronize(stamp));
-        *lock(&self.confirmed) = Some(Confirmed { as_of, position });
+        *lock(&self.confirmed) = Some(ConfirmedLeadership { as_of, position });
         self.caught_up(as_of);
         Ok(())
     }
 
     /// State of the cluster when this replica was last confirmed as the leader.
-    pub(crate) fn confirmed(&self) -> Option<Confirmed> {
+    pub(crate) fn confirmed(&self) -> Option<ConfirmedLeadership> {
         *lock(&self.confirmed)
     }
 
@@ -246,7 +246,7 @@ impl Local {
     }
 
     /// Records the position that is applied now.
-    pub(crate) fn note_applied(&self, position: Position) {
+    pub(crate) fn record_applied(&self, position: Position) {
         lock(&self.freshness).applied(position, self.clock.boot());
     }
 
@@ -254,7 +254,7 @@ impl Local {
         lock(&self.freshness).settled(self.clock.boot())
     }
 
-    pub(crate) fn in_touch(&self) -> Duration {
-        lock(&self.freshness).in_touch(self.clock.boot())
+    pub(crate) fn contact_duration(&self) -> Duration {
+        lock(&self.freshness).contact_duration(self.clock.boot())
     }
 }

@@ -25,10 +25,10 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::durable::{Damage, FORMAT, Store, StoreError, SyncPolicy, Table, TableChange};
-use crate::guard::{Claims, Guard};
+use crate::guard::{Guard, GuardClaims};
 use crate::log_cache::LogCache;
 use crate::raft::{Entry, TypeConfig};
-use crate::stored::{Ballot, Mark, entry, payload_bytes};
+use crate::stored::{Ballot, StoredLogId, entry, payload_bytes};
 use crate::synced::Synced;
 
 /// Maximum size of an append message in bytes, unless it has only one entry.
@@ -47,7 +47,7 @@ pub(crate) struct LogStore {
     log: Table,
     meta: Table,
     guard: Arc<Guard>,
-    claims: Claims,
+    claims: GuardClaims,
     pub(crate) cache: LogCache,
     pub(crate) synced: Synced,
     /// This replica, once it is known.
@@ -70,10 +70,10 @@ impl LogStore {
     ) -> Result<Self, StoreError> {
         let (log, meta) = (store.table(LOG)?, store.meta()?);
         let vote: Option<Ballot> = read(&meta, VOTE)?;
-        let purged: Option<Mark> = read(&meta, PURGED)?;
+        let purged: Option<StoredLogId> = read(&meta, PURGED)?;
         let cache = LogCache::default();
         let last = check_entries(&log, purged, &cache)?;
-        let claims = Claims {
+        let claims = GuardClaims {
             format: FORMAT,
             vote,
             last,
@@ -104,12 +104,12 @@ impl LogStore {
     }
 
     /// The range of the log, for checks against other data.
-    pub(crate) fn extent(&self) -> Claims {
+    pub(crate) fn extent(&self) -> GuardClaims {
         self.claims
     }
 
     /// The mark of the entry at `index`, or of the purge point there.
-    fn mark(&self, index: u64) -> Result<Option<Mark>, StoreError> {
+    fn log_id_at(&self, index: u64) -> Result<Option<StoredLogId>, StoreError> {
         if let Some(purged) = self.claims.purged
             && purged.index == index
         {
@@ -117,7 +117,7 @@ impl LogStore {
         }
         let record = self.log.get(&index.to_be_bytes())?;
         record
-            .map(|bytes| parse(index, bytes).map(|(mark, _)| mark))
+            .map(|bytes| parse(index, bytes).map(|(stored_id, _)| stored_id))
             .transpose()
     }
 
@@ -150,7 +150,7 @@ impl LogStore {
     /// Other replicas may have committed entries of its term that were not on its own disk yet. openraft would let it
     /// continue as the leader of that term: it would reuse the log ids for other entries, and confirm reads without the
     /// newest acknowledged writes.
-    pub(crate) fn stand_down(&mut self, me: ReplicaId) {
+    pub(crate) fn resign_on_restart(&mut self, me: ReplicaId) {
         self.me = Some(me);
         if let Some(vote) = self.vote.as_mut().filter(|vote| vote.candidate == me.0) {
             vote.committed = false;
@@ -168,20 +168,20 @@ impl LogStore {
         self.store.barrier().await?;
         self.vote = Some(vote);
         self.claims.vote = Some(vote);
-        self.guard.settle(self.claims).await
+        self.guard.write_durably(self.claims).await
     }
 
     fn try_append(&mut self, entries: impl Iterator<Item = Entry>) -> Result<(), StoreError> {
         let (mut records, mut added) = (Vec::new(), Vec::new());
         for entry in entries {
-            let mark = Mark::from(entry.log_id);
+            let stored_id = StoredLogId::from(entry.log_id);
             let mut value = Vec::new();
-            value.extend_from_slice(&mark.term.to_be_bytes());
-            value.extend_from_slice(&mark.leader.to_be_bytes());
+            value.extend_from_slice(&stored_id.term.to_be_bytes());
+            value.extend_from_slice(&stored_id.leader.to_be_bytes());
             value.extend_from_slice(&payload_bytes(&entry));
             added.push((entry, value.len()));
-            records.push((mark.index.to_be_bytes().to_vec(), value));
-            self.claims.last = self.claims.last.max(Some(mark));
+            records.push((stored_id.index.to_be_bytes().to_vec(), value));
+            self.claims.last = self.claims.last.max(Some(stored_id));
         }
         self.log.append(records)?;
         for (entry, bytes) in added {
@@ -192,12 +192,12 @@ impl LogStore {
 
     async fn try_truncate(&mut self, since: u64) -> Result<(), StoreError> {
         let before = match since.checked_sub(1) {
-            Some(index) => self.mark(index)?,
+            Some(index) => self.log_id_at(index)?,
             None => None,
         };
         self.claims.last = before.max(self.claims.purged);
         self.cache.truncate(since);
-        self.guard.settle(self.claims).await?;
+        self.guard.write_durably(self.claims).await?;
         let start = since.to_be_bytes();
         let gone = self.log.range(Bound::Included(&start), Bound::Unbounded);
         let changes = gone
@@ -210,7 +210,7 @@ impl LogStore {
     }
 
     /// Purges the log up to an entry.
-    pub(crate) fn try_purge(&mut self, up_to: Mark) -> Result<(), StoreError> {
+    pub(crate) fn try_purge(&mut self, up_to: StoredLogId) -> Result<(), StoreError> {
         self.meta.apply(vec![write(PURGED, &up_to)])?;
         self.claims.purged = Some(up_to);
         if self.claims.last < Some(up_to) {
@@ -267,9 +267,9 @@ impl LogReader {
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
-            let (mark, payload) = parse(index_of(&key)?, value)?;
-            let entry = entry(mark.into(), payload)
-                .map_err(|e| e.of(format!("log entry {}", mark.index)))?;
+            let (stored_id, payload) = parse(index_of(&key)?, value)?;
+            let entry = entry(stored_id.into(), payload)
+                .map_err(|e| e.of(format!("log entry {}", stored_id.index)))?;
             entries.push(entry);
         }
         Ok(entries)
@@ -355,7 +355,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             callback.log_io_completed(Ok(()));
         }
         self.store.barrier_then(Box::new(move |result| {
-            let result = result.and_then(|()| guard.trail(claims));
+            let result = result.and_then(|()| guard.write_later(claims));
             synced.end(claims.last, &result);
             if let Some(callback) = waiting {
                 callback.log_io_completed(result);
@@ -405,54 +405,55 @@ fn index_of(key: &[u8]) -> Result<u64, StoreError> {
 }
 
 /// Decodes an entry's record: term and id of its leader, and its payload.
-fn parse(index: u64, bytes: Vec<u8>) -> Result<(Mark, Bytes), StoreError> {
+fn parse(index: u64, bytes: Vec<u8>) -> Result<(StoredLogId, Bytes), StoreError> {
     let mut bytes = Bytes::from(bytes);
     if bytes.len() < 16 {
         return Err(Damage::new(format!("log entry {index}"), "too short").into());
     }
     let payload = bytes.split_off(16);
     let word = |at: usize| bytes[at..at + 8].try_into().map_or(0, u64::from_be_bytes);
-    let mark = Mark {
+    let stored_id = StoredLogId {
         term: word(0),
         leader: word(8),
         index,
     };
-    Ok((mark, payload))
+    Ok((stored_id, payload))
 }
 
 /// Checks every entry, and adds it to `cache`. Returns the mark of the last one, or the purge point.
 fn check_entries(
     log: &Table,
-    purged: Option<Mark>,
+    purged: Option<StoredLogId>,
     cache: &LogCache,
-) -> Result<Option<Mark>, StoreError> {
-    let mut last: Option<Mark> = purged;
+) -> Result<Option<StoredLogId>, StoreError> {
+    let mut last: Option<StoredLogId> = purged;
     for record in log.all() {
         let (key, value) = record?;
         let bytes = value.len();
-        let (mark, payload) = parse(index_of(&key)?, value)?;
-        if purged.is_some_and(|purged| mark.index <= purged.index) {
+        let (stored_id, payload) = parse(index_of(&key)?, value)?;
+        if purged.is_some_and(|purged| stored_id.index <= purged.index) {
             continue;
         }
         let next = last.map_or(0, |last| last.index + 1);
         let damage = |problem: &str| Damage::new(format!("log entry {next}"), problem);
         // The first log of a cluster begins at 0 or 1.
-        let begins = last.is_none() && mark.index <= 1;
-        if mark.index != next && !begins {
+        let begins = last.is_none() && stored_id.index <= 1;
+        if stored_id.index != next && !begins {
             return Err(damage("missing").into());
         }
-        if last.is_some_and(|last| mark.term < last.term) {
+        if last.is_some_and(|last| stored_id.term < last.term) {
             return Err(damage("of an older term than the entry before it").into());
         }
-        let entry = entry(mark.into(), payload).map_err(|e| e.of(format!("log entry {next}")))?;
+        let entry =
+            entry(stored_id.into(), payload).map_err(|e| e.of(format!("log entry {next}")))?;
         cache.add(entry, bytes);
-        last = Some(mark);
+        last = Some(stored_id);
     }
     Ok(last)
 }
 
 /// Checks that the store has at least what its guard claims.
-fn check_guard(log: &Table, guarded: &Claims, found: &Claims) -> Result<(), StoreError> {
+fn check_guard(log: &Table, guarded: &GuardClaims, found: &GuardClaims) -> Result<(), StoreError> {
     let damage = |record: &str, problem: String| Err(Damage::new(record, problem).into());
     if guarded.format != FORMAT {
         return Err(StoreError::Newer(Newer {
@@ -544,7 +545,7 @@ mod tests {
 
     fn id(term: u64, index: u64) -> LogId<u64> {
         let leader = 1;
-        Mark {
+        StoredLogId {
             term,
             leader,
             index,
@@ -558,7 +559,7 @@ mod tests {
             payload: EntryPayload::Blank,
         });
         log.blocking_append(entries).await.unwrap();
-        log.guard.settle(log.claims).await.unwrap();
+        log.guard.write_durably(log.claims).await.unwrap();
     }
 
     #[tokio::test]
@@ -614,7 +615,7 @@ mod tests {
             // Opening twice has to succeed: it changes nothing on the disk.
             for _ in 0..2 {
                 let mut log = disk.log();
-                log.stand_down(ReplicaId(me));
+                log.resign_on_restart(ReplicaId(me));
                 assert_eq!(log.read_vote().await.unwrap(), Some(expected));
             }
         }

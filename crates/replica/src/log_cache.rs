@@ -118,16 +118,16 @@ mod tests {
     use openraft::EntryPayload;
 
     use super::*;
-    use crate::stored::Mark;
+    use crate::stored::StoredLogId;
 
     fn add(cache: &LogCache, index: u64, bytes: usize) {
-        let mark = Mark {
+        let stored_id = StoredLogId {
             term: 1,
             leader: 1,
             index,
         };
         let entry = Entry {
-            log_id: mark.into(),
+            log_id: stored_id.into(),
             payload: EntryPayload::Blank,
         };
         cache.add(entry, bytes - ENTRY_OVERHEAD);

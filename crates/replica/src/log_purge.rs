@@ -19,7 +19,7 @@ use crate::log_cache::LogCache;
 use crate::raft::Metrics;
 
 /// Interval between checks. Secrets that are deleted in this time are purged together.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Timeout of a snapshot or a purge, after which it is repeated.
 const STEP_DEADLINE: Duration = Duration::from_secs(30);
@@ -38,12 +38,12 @@ struct Deleted {
 pub(crate) async fn run(local: Arc<Local>, log: LogCache, bytes_max: u64) {
     let mut deleted: Option<Deleted> = None;
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let now = local.views.watch().borrow().clone();
         let Some(applied) = now.index else {
             continue;
         };
-        if deleted.is_none() && now.state.meta.destroyed > local.erased() {
+        if deleted.is_none() && now.state.meta.destroyed > local.purged() {
             deleted = Some(Deleted {
                 index: applied,
                 position: now.state.meta.position,
@@ -51,7 +51,7 @@ pub(crate) async fn run(local: Arc<Local>, log: LogCache, bytes_max: u64) {
             });
         }
         let ready = deleted.filter(|deleted| {
-            deleted.since.elapsed() > local.timing.absence || all_have(&local, deleted.position)
+            deleted.since.elapsed() > local.timing.absence || all_applied(&local, deleted.position)
         });
         let excess = log.excess(bytes_max).map(|index| index.min(applied));
         let Some(up_to) = ready.map(|deleted| deleted.index).max(excess) else {
@@ -63,13 +63,13 @@ pub(crate) async fn run(local: Arc<Local>, log: LogCache, bytes_max: u64) {
         }
         tracing::info!(index = up_to, "purged the log");
         if let Some(gone) = deleted.take_if(|deleted| deleted.index <= up_to) {
-            local.erased_up_to(gone.position);
+            local.set_purged(gone.position);
         }
     }
 }
 
 /// Whether all other replicas have applied everything up to `position`.
-fn all_have(local: &Local, position: Position) -> bool {
+fn all_applied(local: &Local, position: Position) -> bool {
     let applied = local.peer_status.each(|report| report.applied);
     let state = local.views.state();
     let mut others = state.replicas.keys().filter(|id| **id != local.me.replica);
@@ -80,26 +80,26 @@ fn all_have(local: &Local, position: Position) -> bool {
 async fn purge(local: &Local, index: u64) -> Result<(), String> {
     let trigger = local.raft.trigger();
     trigger.snapshot().await.map_err(|e| e.to_string())?;
-    reach(local, "no snapshot was taken in time", |m| {
+    wait_for_metrics(local, "no snapshot was taken in time", |m| {
         m.snapshot.is_some_and(|id| id.index >= index)
     })
     .await?;
     trigger.purge_log(index).await.map_err(|e| e.to_string())?;
-    reach(local, "the log was not purged in time", |m| {
+    wait_for_metrics(local, "the log was not purged in time", |m| {
         m.purged.is_some_and(|id| id.index >= index)
     })
     .await
 }
 
-async fn reach(
+async fn wait_for_metrics(
     local: &Local,
-    late: &str,
-    there: impl FnMut(&Metrics) -> bool,
+    timeout_error: &str,
+    is_reached: impl FnMut(&Metrics) -> bool,
 ) -> Result<(), String> {
     let mut metrics = local.raft.metrics();
-    match tokio::time::timeout(STEP_DEADLINE, metrics.wait_for(there)).await {
+    match tokio::time::timeout(STEP_DEADLINE, metrics.wait_for(is_reached)).await {
         Ok(Ok(_)) => Ok(()),
         Ok(Err(_)) => Err("the replica is stopping".to_owned()),
-        Err(_) => Err(late.to_owned()),
+        Err(_) => Err(timeout_error.to_owned()),
     }
 }

@@ -27,14 +27,14 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use crate::clock::Timekeeper;
+use crate::clock::SharedClock;
 use crate::durable::{Damage, Digest, Store, StoreError, Table, TableChange};
 use crate::layout;
 use crate::mutex::lock;
 use crate::raft::{Entry, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::recorder::{self, RecordChanges, Recorder, Writer};
 use crate::snapshot::SnapshotData;
-use crate::stored::{Mark, Members};
+use crate::stored::{Members, StoredLogId};
 use crate::synced::Synced;
 use crate::view::Views;
 
@@ -46,7 +46,7 @@ const CHECK_EVERY: u64 = 64;
 
 const GENERATION: &[u8] = b"machine";
 /// This key sorts before the keys of all [rows](crate::layout).
-pub(crate) const SEAL: &[u8] = b"!seal";
+pub(crate) const SUMMARY_KEY: &[u8] = b"!seal";
 
 /// The newest snapshot.
 type Current = Arc<Mutex<Option<(SnapshotMeta, Arc<State>)>>>;
@@ -67,13 +67,13 @@ pub(crate) struct Machine {
     /// The part of the log that may be applied.
     log: Option<Synced>,
     pub(crate) views: Arc<Views>,
-    clock: Timekeeper,
+    clock: SharedClock,
 }
 
 /// The summary of a table of records.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Seal {
-    applied: Option<Mark>,
+struct TableSummary {
+    applied: Option<StoredLogId>,
     members: Members,
     digest: Digest,
 }
@@ -83,7 +83,7 @@ impl Machine {
     ///
     /// # Errors
     /// [`Damage`] names the record, or the table, that is damaged.
-    pub(crate) fn open(store: &Store, clock: Timekeeper) -> Result<Self, StoreError> {
+    pub(crate) fn open(store: &Store, clock: SharedClock) -> Result<Self, StoreError> {
         let generation = match store.meta()?.get(GENERATION)? {
             None => 0,
             Some(bytes) => bytes
@@ -98,16 +98,16 @@ impl Machine {
             }
         }
         let table = store.table(&name)?;
-        let (state, seal) = read(&table)?;
+        let (state, summary) = read(&table)?;
         clock.observe(state.meta.clock);
-        let applied = seal.applied.map(LogId::from);
+        let applied = summary.applied.map(LogId::from);
         let index = applied.map(|id| id.index);
         let views = Arc::new(Views::new(Arc::new(state.clone()), index));
         let (written_in, written) = watch::channel(index);
         let writer = Writer {
             table,
             state: views.state(),
-            digest: seal.digest,
+            digest: summary.digest,
             written: written_in,
             views: views.clone(),
         };
@@ -116,7 +116,7 @@ impl Machine {
             generation,
             state,
             applied,
-            membership: seal.members.into(),
+            membership: summary.members.into(),
             recorder: Some(Recorder::start(writer, applied)?),
             snapshot: Current::default(),
             snapshots_taken: 0,
@@ -346,13 +346,13 @@ fn table_name(generation: u64) -> String {
     format!("sm-{generation}")
 }
 
-pub(crate) fn seal(
+pub(crate) fn encode_summary(
     applied: Option<LogId<u64>>,
     membership: &StoredMembership,
     digest: Digest,
 ) -> Vec<u8> {
-    encode(&Seal {
-        applied: applied.map(Mark::from),
+    encode(&TableSummary {
+        applied: applied.map(StoredLogId::from),
         members: membership.into(),
         digest,
     })
@@ -388,20 +388,20 @@ fn write(table: &Table, meta: &SnapshotMeta, state: &State) -> Result<Digest, St
         }
     }
     let mut staged = table.stage(changes, &mut digest)?;
-    staged.seal(
+    staged.add_summary(
         table,
-        SEAL,
-        &seal(meta.last_log_id, &meta.last_membership, digest),
+        SUMMARY_KEY,
+        &encode_summary(meta.last_log_id, &meta.last_membership, digest),
     );
     table.commit(staged)?;
     Ok(digest)
 }
 
 /// Reads all records back.
-fn read(table: &Table) -> Result<(State, Seal), StoreError> {
+fn read(table: &Table) -> Result<(State, TableSummary), StoreError> {
     let damage = |problem: String| Damage::new(format!("table {}", table.name()), problem);
-    let seal = match table.get(SEAL)? {
-        None => Seal::default(),
+    let summary = match table.get(SUMMARY_KEY)? {
+        None => TableSummary::default(),
         Some(bytes) => decode(&bytes)
             .map_err(|e| Damage::new(format!("{}/!seal", table.name()), e.to_string()))?,
     };
@@ -416,17 +416,17 @@ fn read(table: &Table) -> Result<(State, Seal), StoreError> {
         })?;
     }
     let found = records.digest();
-    if found.chunks != seal.digest.chunks {
+    if found.chunks != summary.digest.chunks {
         let problem = format!(
             "{} chunks of records are there, {} must be",
-            found.chunks, seal.digest.chunks
+            found.chunks, summary.digest.chunks
         );
         return Err(damage(problem).into());
     }
-    if found != seal.digest {
+    if found != summary.digest {
         return Err(damage("a record is stale".to_owned()).into());
     }
-    Ok((state, seal))
+    Ok((state, summary))
 }
 
 /// In debug builds, panics if an invariant is violated. Each check reads the whole state, so only some states are

@@ -22,7 +22,7 @@ use crate::raft::{Metrics, Peer, StoredMembership};
 const LAG_MAX: u64 = 100;
 
 /// Maximum interval between checks.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long one step may take.
 const STEP_DEADLINE: Duration = Duration::from_secs(10);
@@ -87,7 +87,7 @@ pub(crate) async fn run(local: Arc<Local>) {
         } else {
             observer = None;
         }
-        let look = tokio::time::timeout(look_every(&local), server.changed()).await;
+        let look = tokio::time::timeout(poll_interval(&local), server.changed()).await;
         if matches!(look, Ok(Err(_))) {
             return;
         }
@@ -95,8 +95,8 @@ pub(crate) async fn run(local: Arc<Local>) {
 }
 
 /// Interval between checks: short enough for the observer to notice a pause of this process.
-fn look_every(local: &Local) -> Duration {
-    LOOK_EVERY.min(local.timing.lost_after / 3)
+fn poll_interval(local: &Local) -> Duration {
+    POLL_INTERVAL.min(local.timing.lost_after / 3)
 }
 
 /// Determines the health of all registered replicas, and stores it for operators.

@@ -23,9 +23,9 @@ use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Code, Status};
 
-use crate::elections::Behind;
+use crate::elections::LogBehindFlag;
 use crate::peer_status::PeerStatus;
-use crate::peers::{Lane, PeerClient, Peers};
+use crate::peers::{PeerClient, PeerClients, TrafficClass};
 use crate::raft::{Peer, TypeConfig};
 use crate::snapshot;
 use crate::stored::{Members, from_wire, payload_bytes, to_wire, vote_from_wire, vote_to_wire};
@@ -36,9 +36,9 @@ type RpcError = RPCError<u64, Peer, RaftError<u64>>;
 /// Creates the connections to peers for Raft.
 #[derive(Clone)]
 pub(crate) struct Network {
-    pub(crate) peers: Peers,
+    pub(crate) peers: PeerClients,
     pub(crate) peer_status: Arc<PeerStatus>,
-    pub(crate) behind: Behind,
+    pub(crate) behind: LogBehindFlag,
     /// The part of this replica's log that is on its disk.
     pub(crate) log: Synced,
     /// Time after which a leader whose disk does not answer stops sending, so that another replica is elected.
@@ -135,10 +135,10 @@ struct PeerRoute {
 }
 
 impl PeerRoute {
-    fn client(&self, lane: Lane) -> Result<PeerClient, Status> {
+    fn client(&self, class: TrafficClass) -> Result<PeerClient, Status> {
         let known = self.network.peer_status.address(self.to);
         let address = known.as_ref().unwrap_or(&self.address);
-        let client = self.network.peers.client(self.to, address, lane);
+        let client = self.network.peers.client(self.to, address, class);
         client.map_err(Status::unavailable)
     }
 
@@ -160,7 +160,11 @@ impl PeerRoute {
             committed: committed.map(to_wire),
             entries: entries.collect(),
         };
-        let response = self.client(Lane::Raft)?.append(message).await?.into_inner();
+        let response = self
+            .client(TrafficClass::Raft)?
+            .append(message)
+            .await?
+            .into_inner();
         self.network.peer_status.set_wall(self.to, response.wall_ms);
         match response.result {
             Some(Appended::Stored(_)) => Ok(AppendEntriesResponse::Success),
@@ -181,7 +185,11 @@ impl PeerRoute {
             vote: Some(vote_to_wire(request.vote)),
             last: request.last_log_id.map(to_wire),
         };
-        let response = self.client(Lane::Raft)?.vote(message).await?.into_inner();
+        let response = self
+            .client(TrafficClass::Raft)?
+            .vote(message)
+            .await?
+            .into_inner();
         self.network.peer_status.set_wall(self.to, response.wall_ms);
         let last = response.last.map(from_wire);
         if !response.granted && last > request.last_log_id {
@@ -220,7 +228,7 @@ impl PeerRoute {
             }
         });
         let messages = stream::poll_fn(move |context| messages.poll_recv(context));
-        let mut client = self.client(Lane::Bulk)?;
+        let mut client = self.client(TrafficClass::Bulk)?;
         let response = client.install_snapshot(messages).await?;
         let vote = response.into_inner().vote.map(vote_from_wire);
         vote.map(SnapshotResponse::new)

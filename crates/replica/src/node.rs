@@ -21,11 +21,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tonic::transport::server::TcpIncoming;
 
-use crate::clock::Timekeeper;
+use crate::clock::SharedClock;
 use crate::config::Config;
-use crate::disk::Disk;
+use crate::disk::DataDir;
 use crate::durable::WeakStore;
-use crate::elections::Behind;
+use crate::elections::LogBehindFlag;
 use crate::error::Error;
 use crate::identity::DiskIdentity;
 use crate::local::Local;
@@ -33,7 +33,7 @@ use crate::metrics::Metrics;
 use crate::mutex::lock;
 use crate::network::Network;
 use crate::peer_status::{BackupStatus, PeerStatus};
-use crate::peers::Peers;
+use crate::peers::PeerClients;
 use crate::raft::Raft;
 use crate::security::Security;
 use crate::server::ServerState;
@@ -84,8 +84,8 @@ impl Node {
 
     async fn try_start(config: Config) -> Result<Self, Error> {
         config.validate()?;
-        let clock = Timekeeper::new(config.clock.clone());
-        let mut disk = Disk::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
+        let clock = SharedClock::new(config.clock.clone());
+        let mut disk = DataDir::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
         let security = Security::new(&config, &disk.identity)?;
         let incoming = TcpIncoming::bind(config.listen)
             .map_err(Error::io(format!("listen on {}", config.listen)))?
@@ -110,11 +110,11 @@ impl Node {
         ));
         tasks.spawn(server::serve(incoming, state.clone(), stop.clone()));
 
-        let peers = Peers::new(security.clone(), Arc::clone(&config.keyring));
+        let peers = PeerClients::new(security.clone(), Arc::clone(&config.keyring));
         let mut identity = disk.identity;
         let views = disk.machine.views.clone();
         let built_in = security.built_in();
-        let is_known = built_in.is_none_or(|built_in| built_in.is_known(&views.state()));
+        let is_known = built_in.is_none_or(|built_in| built_in.has_certificate(&views.state()));
         let me = match identity.member {
             Some(me) if is_known || identity.is_first_replica() => me,
             _ => {
@@ -124,7 +124,8 @@ impl Node {
                     return Err(Error::Config(problem.to_owned()));
                 }
                 let me =
-                    join::find_place(&config, &peers, &security, &identity, &peer_address).await?;
+                    join::join_or_bootstrap(&config, &peers, &security, &identity, &peer_address)
+                        .await?;
                 identity.member = Some(me);
                 identity.write(&config.data_dir.join(disk::IDENTITY))?;
                 let _ = state.member.set(me);
@@ -134,12 +135,12 @@ impl Node {
         };
 
         if let Some(built_in) = built_in {
-            built_in.settle(me, &views.state())?;
+            built_in.set_member(me, &views.state())?;
         }
-        peers.settle(me);
+        peers.set_member(me);
         let peer_status = PeerStatus::new(me, peer_address.clone(), clock.clone(), views.clone());
         let peer_status = Arc::new(peer_status);
-        let behind = Behind::default();
+        let behind = LogBehindFlag::default();
         let network = Network {
             peers: peers.clone(),
             peer_status: peer_status.clone(),
@@ -152,7 +153,7 @@ impl Node {
         let raft_config = Arc::new(raft_config(&config)?);
         let (store, closed) = (disk.store.downgrade(), disk.store.closed());
         drop(disk.store);
-        disk.log.stand_down(me.replica);
+        disk.log.resign_on_restart(me.replica);
         let log_cache = disk.log.cache.clone();
         let raft = Raft::new(me.replica.0, raft_config, network, disk.log, disk.machine)
             .await
@@ -180,9 +181,9 @@ impl Node {
         join::bootstrap_if_first(&local, &config, &identity, &node.0.peer_address).await?;
         if let Security::BuiltIn(built_in) = security {
             if identity.is_first_replica() {
-                built_in.found(&local).await?;
+                built_in.create_ca(&local).await?;
             }
-            node.spawn(security::keep(built_in, local.clone()));
+            node.spawn(security::run_renewal(built_in, local.clone()));
         }
         node.spawn(heartbeat::run(local.clone()));
         node.spawn(leader_tasks::run(local.clone()));
@@ -191,7 +192,7 @@ impl Node {
         node.spawn(log_purge::run(local.clone(), log_cache, config.log_bytes));
         node.spawn(refused::record(local.clone()));
         node.spawn(upgrade::run(local.clone()));
-        node.spawn(security::advance(local.clone()));
+        node.spawn(security::run_ca_change(local.clone()));
         node.spawn(correction::run(local.clone()));
         node.spawn(join::announce(
             local.clone(),
@@ -396,8 +397,8 @@ impl StateView for Node {
         self.0.local.settled()
     }
 
-    fn in_touch(&self) -> Duration {
-        self.0.local.in_touch()
+    fn contact_duration(&self) -> Duration {
+        self.0.local.contact_duration()
     }
 
     fn now(&self) -> UnixMs {

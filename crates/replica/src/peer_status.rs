@@ -13,7 +13,7 @@ use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_proto::replica::v1 as wire;
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 
-use crate::clock::Timekeeper;
+use crate::clock::SharedClock;
 use crate::heartbeat;
 use crate::identity::{ClusterId, Member};
 use crate::local::Local;
@@ -25,7 +25,7 @@ use crate::view::Views;
 pub(crate) struct PeerStatus {
     me: Member,
     address: String,
-    clock: Timekeeper,
+    clock: SharedClock,
     views: Arc<Views>,
     senders: Mutex<BTreeMap<ReplicaId, Sender>>,
     reports: Mutex<BTreeMap<ReplicaId, HeartbeatReport>>,
@@ -58,7 +58,7 @@ pub(crate) struct HeartbeatReport {
     pub(crate) wall: UnixMs,
     pub(crate) applied: Position,
     /// Its log contains nothing up to this position.
-    pub(crate) erased: Position,
+    pub(crate) purged: Position,
     pub(crate) keks: Vec<String>,
     /// The newest feature level that its version knows.
     pub(crate) feature_level: u32,
@@ -104,7 +104,7 @@ pub struct ReplicaStatus {
     /// The newest position that it had applied then.
     pub applied: Position,
     /// Its log contains nothing up to this position.
-    pub erased: Position,
+    pub purged: Position,
     /// The names of its key-encryption keys; first the one that is to encrypt all data keys.
     pub keks: Vec<String>,
     /// The difference between its wall clock and real time in milliseconds.
@@ -114,7 +114,7 @@ pub struct ReplicaStatus {
 }
 
 impl PeerStatus {
-    pub(crate) fn new(me: Member, address: String, clock: Timekeeper, views: Arc<Views>) -> Self {
+    pub(crate) fn new(me: Member, address: String, clock: SharedClock, views: Arc<Views>) -> Self {
         Self {
             me,
             address,
@@ -202,7 +202,7 @@ impl PeerStatus {
                 at: now - Duration::from_millis(report.age_ms),
                 wall: UnixMs(report.wall_ms),
                 applied: Position(report.applied),
-                erased: Position(report.erased),
+                purged: Position(report.purged),
                 keks: names(report.keks),
                 feature_level: report.feature_level,
                 backups: BackupStatus::from_wire(report.backups),
@@ -221,7 +221,7 @@ impl PeerStatus {
             session: report.session.0.to_be_bytes().to_vec().into(),
             age_ms: millis(now.since(report.at)),
             applied: report.applied.0,
-            erased: report.erased.0,
+            purged: report.purged.0,
             keks: report.keks.clone(),
             wall_ms: report.wall.0,
             feature_level: report.feature_level,
@@ -251,7 +251,7 @@ impl PeerStatus {
             session: report.session,
             age: now.since(report.at),
             applied: report.applied,
-            erased: report.erased,
+            purged: report.purged,
             keks: report.keks.clone(),
             ahead_ms: (report.wall + now.since(report.at))
                 .0
@@ -313,7 +313,7 @@ pub(crate) fn names(keks: Vec<String>) -> Vec<String> {
 pub(crate) async fn search(local: Arc<Local>, peers: Vec<String>) {
     loop {
         tokio::time::sleep(local.timing.election_timeout_max).await;
-        if local.in_touch() > Duration::ZERO {
+        if local.contact_duration() > Duration::ZERO {
             continue;
         }
         let state = local.views.state();
@@ -321,7 +321,7 @@ pub(crate) async fn search(local: Arc<Local>, peers: Vec<String>) {
         let addresses: BTreeSet<String> = peers.iter().cloned().chain(registered).collect();
         let local = &local;
         let asked = addresses.iter().map(async |address| {
-            if let Err(error) = meet(local, address).await {
+            if let Err(error) = probe_address(local, address).await {
                 tracing::debug!(%address, error, "found no replica");
             }
         });
@@ -331,14 +331,14 @@ pub(crate) async fn search(local: Arc<Local>, peers: Vec<String>) {
 
 /// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a
 /// message to that replica there.
-async fn meet(local: &Local, address: &str) -> Result<(), String> {
+async fn probe_address(local: &Local, address: &str) -> Result<(), String> {
     let hello = local.peers.hello(address).await?;
     let cluster = <[u8; 16]>::try_from(&hello.cluster[..]).map(u128::from_be_bytes);
     let replica = ReplicaId(hello.replica);
     if cluster.ok().map(ClusterId) != Some(local.me.cluster) || replica == local.me.replica {
         return Ok(());
     }
-    let there = heartbeat::tell(local, replica, address);
+    let there = heartbeat::announce_address(local, replica, address);
     let there = tokio::time::timeout(HELLO_TIMEOUT, there).await;
     there.map_err(|_| "no answer in time".to_owned())??;
     local.peer_status.set_address(replica, address);
@@ -373,7 +373,7 @@ mod tests {
             cluster: ClusterId(1),
             replica: ReplicaId(1),
         };
-        let clock = Timekeeper::new(Arc::new(SystemClock));
+        let clock = SharedClock::new(Arc::new(SystemClock));
         let status = PeerStatus::new(me, "a".to_owned(), clock, views.clone());
         (status, views)
     }
@@ -387,7 +387,7 @@ mod tests {
             at: now - Duration::from_millis(age),
             wall: UnixMs(7_000_000),
             applied: Position(40),
-            erased: Position(30),
+            purged: Position(30),
             keks: vec!["k".to_owned()],
             feature_level: 1,
             backups: BackupStatus {
@@ -405,7 +405,7 @@ mod tests {
         assert_eq!(second.age.as_secs() / 10, 3);
         assert_eq!(second.ahead_ms / 10_000, 3);
         assert_eq!(
-            (second.erased, &second.backups),
+            (second.purged, &second.backups),
             (Position(30), &report(0).backups)
         );
         let members = follower.members(UnixMs(7_000_000), |id| id == ReplicaId(1));

@@ -39,25 +39,25 @@ pub(crate) type PeerClient = ReplicaClient<InterceptedService<Channel, ProofSign
 
 /// The use of a connection. Bulk data does not delay messages for the leader's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Lane {
+pub(crate) enum TrafficClass {
     /// Raft's own messages.
     Raft,
     /// Everything else.
     Bulk,
 }
 
-type PeerConnections = BTreeMap<(ReplicaId, String, Lane), PeerClient>;
+type PeerConnections = BTreeMap<(ReplicaId, String, TrafficClass), PeerClient>;
 
 /// Connections to other replicas.
 #[derive(Clone)]
-pub(crate) struct Peers {
+pub(crate) struct PeerClients {
     security: Security,
     keyring: Arc<Keyring>,
     me: Arc<OnceLock<Member>>,
     connections: Arc<Mutex<PeerConnections>>,
 }
 
-impl Peers {
+impl PeerClients {
     pub(crate) fn new(security: Security, keyring: Arc<Keyring>) -> Self {
         Self {
             security,
@@ -68,7 +68,7 @@ impl Peers {
     }
 
     /// Sets the identity of this replica, which allows calls to other members.
-    pub(crate) fn settle(&self, me: Member) {
+    pub(crate) fn set_member(&self, me: Member) {
         self.me.get_or_init(|| me);
     }
 
@@ -80,11 +80,11 @@ impl Peers {
         &self,
         replica: ReplicaId,
         address: &str,
-        lane: Lane,
+        class: TrafficClass,
     ) -> Result<PeerClient, String> {
         let me = self.me.get().ok_or("this replica is in no cluster yet")?;
         let mut connections = lock(&self.connections);
-        let key = (replica, address.to_owned(), lane);
+        let key = (replica, address.to_owned(), class);
         if let Some(client) = connections.get(&key) {
             return Ok(client.clone());
         }
@@ -97,7 +97,7 @@ impl Peers {
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         // Remove the connection to the old address of a member that moved.
-        connections.retain(|(of, _, on), _| *of != replica || *on != lane);
+        connections.retain(|(of, _, on), _| *of != replica || *on != class);
         connections.insert(key, client.clone());
         Ok(client)
     }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 use uuid::Uuid;
 
-use crate::batch::{PROPOSALS_MAX, Rejection};
+use crate::batch::{PROPOSALS_MAX, SubmitError};
 use crate::forward::Forwarded;
 use crate::local::Local;
 use crate::peers::was_not_sent;
@@ -27,14 +27,14 @@ use crate::peers::was_not_sent;
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// The result of one attempt.
-enum Try<T> {
+enum AttemptOutcome<T> {
     Done(T),
     /// The proposal certainly had no effect; it is repeated.
-    No(String),
+    NotApplied(String),
     /// The proposal may have had an effect; it is repeated.
-    Maybe(String),
+    Unknown(String),
     /// The proposal had no effect, and is not repeated.
-    Never(String),
+    Refused(String),
 }
 
 /// Proposes `command` until its outcome is known or `timing.propose` is over.
@@ -56,7 +56,7 @@ pub(crate) async fn propose_for(
             outcome: Err(Refusal::FeatureLevel { needs, has }),
         });
     }
-    let own = command.is_leaders_own();
+    let own = command.is_leader_only();
     let proposal = Proposal {
         by,
         request: RequestId(Uuid::new_v4().as_u128()),
@@ -67,14 +67,14 @@ pub(crate) async fn propose_for(
         async move {
             if leader == local.me.replica {
                 return match local.batcher.submit(proposal.clone()).await {
-                    Ok(answer) => Try::Done(answer),
-                    Err(e @ Rejection::NotLeader) => Try::No(e.to_string()),
-                    Err(Rejection::NotTaken(problem)) => Try::Never(problem),
-                    Err(Rejection::Unknown(problem)) => Try::Maybe(problem),
+                    Ok(answer) => AttemptOutcome::Done(answer),
+                    Err(e @ SubmitError::NotLeader) => AttemptOutcome::NotApplied(e.to_string()),
+                    Err(SubmitError::NotTaken(problem)) => AttemptOutcome::Refused(problem),
+                    Err(SubmitError::Unknown(problem)) => AttemptOutcome::Unknown(problem),
                 };
             }
             if own {
-                return Try::Never("this replica is not the leader".to_owned());
+                return AttemptOutcome::Refused("this replica is not the leader".to_owned());
             }
             forward(local, leader, proposal).await
         }
@@ -87,22 +87,22 @@ pub(crate) async fn read_index(local: &Local) -> Result<Position, ProposeError> 
     retry(local, |leader| async move {
         if leader == local.me.replica {
             return match local.confirmed_position().await {
-                Ok(position) => Try::Done(position),
-                Err(problem) => Try::No(problem),
+                Ok(position) => AttemptOutcome::Done(position),
+                Err(problem) => AttemptOutcome::NotApplied(problem),
             };
         }
         let mut client = match local.client(leader) {
             Ok(client) => client,
-            Err(problem) => return Try::No(problem),
+            Err(problem) => return AttemptOutcome::NotApplied(problem),
         };
         let envelope = local.peer_status.envelope(leader);
         match client.read_index(wire::ReadIndexRequest { envelope }).await {
             Ok(response) => match response.into_inner().result {
-                Some(ReadAt::Position(position)) => Try::Done(Position(position)),
-                _ => Try::No("the leader has changed".to_owned()),
+                Some(ReadAt::Position(position)) => AttemptOutcome::Done(Position(position)),
+                _ => AttemptOutcome::NotApplied("the leader has changed".to_owned()),
             },
             // A read has no effect, so a retry is safe.
-            Err(status) => Try::No(status.message().to_owned()),
+            Err(status) => AttemptOutcome::NotApplied(status.message().to_owned()),
         }
     })
     .await
@@ -123,27 +123,27 @@ pub(crate) async fn receive(
     let outcomes = proposals.iter().map(|proposal| async move {
         let result = Some(match submit_for(local, sender, proposal).await {
             Ok(answer) => Proposed::Answer(encode(&answer).into()),
-            Err(Rejection::NotLeader) => Proposed::NotLeader(wire::Empty {}),
-            Err(Rejection::NotTaken(problem)) => Proposed::Refused(problem),
-            Err(Rejection::Unknown(problem)) => Proposed::Unknown(problem),
+            Err(SubmitError::NotLeader) => Proposed::NotLeader(wire::Empty {}),
+            Err(SubmitError::NotTaken(problem)) => Proposed::Refused(problem),
+            Err(SubmitError::Unknown(problem)) => Proposed::Unknown(problem),
         });
         wire::ProposalOutcome { result }
     });
     Ok(join_all(outcomes).await)
 }
 
-async fn submit_for(local: &Local, sender: ReplicaId, bytes: &[u8]) -> Result<Answer, Rejection> {
-    let unreadable = |_| Rejection::NotTaken("the leader cannot read the proposal".to_owned());
+async fn submit_for(local: &Local, sender: ReplicaId, bytes: &[u8]) -> Result<Answer, SubmitError> {
+    let unreadable = |_| SubmitError::NotTaken("the leader cannot read the proposal".to_owned());
     let proposal = decode(bytes).map_err(unreadable)?;
     let proposal = forwarding::admit(&local.views.state(), sender, proposal)
-        .map_err(|e| Rejection::NotTaken(e.to_string()))?;
+        .map_err(|e| SubmitError::NotTaken(e.to_string()))?;
     local.batcher.submit(proposal).await
 }
 
-async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Try<Answer> {
+async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> AttemptOutcome<Answer> {
     let client = match local.client(leader) {
         Ok(client) => client,
-        Err(problem) => return Try::No(problem),
+        Err(problem) => return AttemptOutcome::NotApplied(problem),
     };
     let forwarded = Forwarded {
         leader,
@@ -157,27 +157,29 @@ async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Try<A
     };
     match outcome.result {
         Some(Proposed::Answer(answer)) => match decode(&answer) {
-            Ok(answer) => Try::Done(answer),
-            Err(_) => Try::Maybe("the leader's answer cannot be read".to_owned()),
+            Ok(answer) => AttemptOutcome::Done(answer),
+            Err(_) => AttemptOutcome::Unknown("the leader's answer cannot be read".to_owned()),
         },
-        Some(Proposed::NotLeader(_)) => Try::No("the leader has changed".to_owned()),
-        Some(Proposed::Refused(problem)) => Try::Never(problem),
-        Some(Proposed::Unknown(problem)) => Try::Maybe(problem),
-        None => Try::Maybe("an answer without a result".to_owned()),
+        Some(Proposed::NotLeader(_)) => {
+            AttemptOutcome::NotApplied("the leader has changed".to_owned())
+        }
+        Some(Proposed::Refused(problem)) => AttemptOutcome::Refused(problem),
+        Some(Proposed::Unknown(problem)) => AttemptOutcome::Unknown(problem),
+        None => AttemptOutcome::Unknown("an answer without a result".to_owned()),
     }
 }
 
 /// Returns the result of a proposal whose call failed.
-fn refused(status: &Status) -> Try<Answer> {
+fn refused(status: &Status) -> AttemptOutcome<Answer> {
     let problem = status.message().to_owned();
     match status.code() {
-        _ if was_not_sent(status) => Try::No(problem),
+        _ if was_not_sent(status) => AttemptOutcome::NotApplied(problem),
         // This error is returned before the proposal is written.
-        Code::FailedPrecondition => Try::No(problem),
+        Code::FailedPrecondition => AttemptOutcome::NotApplied(problem),
         Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => {
-            Try::Never(problem)
+            AttemptOutcome::Refused(problem)
         }
-        _ => Try::Maybe(problem),
+        _ => AttemptOutcome::Unknown(problem),
     }
 }
 
@@ -187,7 +189,7 @@ async fn retry<T, F>(
     mut attempt: impl FnMut(ReplicaId) -> F,
 ) -> Result<T, ProposeError>
 where
-    F: Future<Output = Try<T>>,
+    F: Future<Output = AttemptOutcome<T>>,
 {
     let deadline = Instant::now() + local.timing.propose;
     let mut metrics = local.raft.server_metrics();
@@ -202,15 +204,15 @@ where
             };
             let tried = tokio::select! {
                 tried = timeout_at(deadline, attempt(ReplicaId(leader))) => {
-                    tried.unwrap_or_else(|_| Try::Maybe("no answer in time".to_owned()))
+                    tried.unwrap_or_else(|_| AttemptOutcome::Unknown("no answer in time".to_owned()))
                 }
-                () = moved => Try::Maybe("the leader changed".to_owned()),
+                () = moved => AttemptOutcome::Unknown("the leader changed".to_owned()),
             };
             match tried {
-                Try::Done(value) => return Ok(value),
-                Try::No(problem) => last = problem,
-                Try::Maybe(problem) => (maybe, last) = (true, problem),
-                Try::Never(problem) => break problem,
+                AttemptOutcome::Done(value) => return Ok(value),
+                AttemptOutcome::NotApplied(problem) => last = problem,
+                AttemptOutcome::Unknown(problem) => (maybe, last) = (true, problem),
+                AttemptOutcome::Refused(problem) => break problem,
             }
         }
         let pause = deadline.min(Instant::now() + RETRY_EVERY);

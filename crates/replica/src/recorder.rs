@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::digests::StateDigest;
 use crate::durable::{Damage, Digest, StoreError, Table};
 use crate::layout;
-use crate::machine::{SEAL, seal};
+use crate::machine::{SUMMARY_KEY, encode_summary};
 use crate::raft::StoredMembership;
 use crate::view::Views;
 
@@ -59,7 +59,7 @@ impl Recorder {
     /// # Errors
     /// [`StoreError::Io`] if there are too many threads.
     pub(crate) fn start(writer: Writer, applied: Option<LogId<u64>>) -> Result<Self, StoreError> {
-        writer.note(applied);
+        writer.publish_digest(applied);
         let (queue, changes) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("evermint-records".to_owned())
@@ -107,16 +107,16 @@ impl Writer {
         let rows = layout::changes(&self.state, &changes.state, &changes.keys);
         let mut digest = self.digest;
         let mut staged = self.table.stage(rows, &mut digest)?;
-        let summary = seal(changes.applied, &changes.membership, digest);
-        staged.seal(&self.table, SEAL, &summary);
+        let summary = encode_summary(changes.applied, &changes.membership, digest);
+        staged.add_summary(&self.table, SUMMARY_KEY, &summary);
         self.table.commit(staged)?;
         self.state = changes.state.clone();
         self.digest = digest;
-        self.note(changes.applied);
+        self.publish_digest(changes.applied);
         Ok(())
     }
 
-    fn note(&self, applied: Option<LogId<u64>>) {
+    fn publish_digest(&self, applied: Option<LogId<u64>>) {
         if let Some(applied) = applied {
             let (index, sum) = (applied.index, self.digest.sum);
             self.views.digests().add(StateDigest { index, sum });

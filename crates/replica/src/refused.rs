@@ -56,7 +56,7 @@ pub(crate) struct RefusedJoins {
 
 impl RefusedJoins {
     /// Counts a refusal by the replica `me`.
-    pub(crate) fn note(
+    pub(crate) fn count(
         &self,
         me: ReplicaId,
         from: Option<IpAddr>,

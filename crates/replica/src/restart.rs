@@ -14,20 +14,20 @@ use evermint_core::port::Clock as _;
 use evermint_core::state::State;
 use openraft::{EntryPayload, LogId, Membership, RaftLogReader};
 
-use crate::clock::{SystemClock, Timekeeper};
+use crate::clock::{SharedClock, SystemClock};
 use crate::config::{CACHE_BYTES, Config};
-use crate::disk::{self, Disk};
+use crate::disk::{self, DataDir};
 use crate::durable::{Store, SyncPolicy, create_dir};
 use crate::error::Error;
 use crate::identity::{ClusterId, DiskIdentity, Member};
 use crate::log::LogStore;
 use crate::machine;
 use crate::raft::{Peer, SnapshotMeta, StoredMembership};
-use crate::stored::Mark;
+use crate::stored::StoredLogId;
 
 const USED: &str = "was used before: give a new directory";
 /// The first entry of the new log, which stands for the whole history before the restart.
-const BEGIN: Mark = Mark {
+const BEGIN: StoredLogId = StoredLogId {
     term: 0,
     leader: 0,
     index: 0,
@@ -39,7 +39,7 @@ const BEGIN: Mark = Mark {
 /// # Errors
 /// [`Error::Config`] if a cluster has used the directory before.
 pub async fn init(data_dir: &Path) -> Result<(), Error> {
-    let disk = Disk::open(data_dir, CACHE_BYTES, clock()).await?;
+    let disk = DataDir::open(data_dir, CACHE_BYTES, clock()).await?;
     let mut identity = disk.identity;
     if identity.member.is_some() {
         return Err(unusable(data_dir, USED));
@@ -52,8 +52,8 @@ pub async fn init(data_dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn clock() -> Timekeeper {
-    Timekeeper::new(Arc::new(SystemClock))
+fn clock() -> SharedClock {
+    SharedClock::new(Arc::new(SystemClock))
 }
 
 fn unusable(data_dir: &Path, problem: &str) -> Error {
@@ -78,18 +78,18 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
     if DiskIdentity::read(&survivor.join(disk::IDENTITY))?.is_none() {
         return Err(unusable(survivor, "is not the data directory of a replica"));
     }
-    let Disk {
+    let DataDir {
         identity,
         mut log,
         machine,
         ..
-    } = Disk::open(survivor, config.cache_bytes, clock()).await?;
+    } = DataDir::open(survivor, config.cache_bytes, clock()).await?;
     let member = identity.member;
     let member = member.ok_or_else(|| unusable(survivor, "does not belong to a cluster yet"))?;
     let mut state = machine.views.state().as_ref().clone();
     // Each entry of the log may have been acknowledged. It is applied only to the copy, so that the old
     // directory stays usable if the majority returns.
-    let next = log.extent().last.map_or(0, |mark| mark.index + 1);
+    let next = log.extent().last.map_or(0, |stored_id| stored_id.index + 1);
     let applied = machine.applied().map_or(0, |id| id.index + 1);
     let rest = log.try_get_log_entries(applied..next).await;
     for entry in rest.map_err(|e| Error::Stopped(e.to_string()))? {

@@ -38,7 +38,7 @@ use crate::peers::MESSAGE_BYTES_MAX;
 use crate::propose;
 use crate::raft::{Peer, SnapshotMeta};
 use crate::refused::JoinRefusal;
-use crate::security::{self, Asked, ProofVerifier, Security};
+use crate::security::{self, CheckedJoin, ProofVerifier, Security};
 use crate::snapshot::{Assembly, SnapshotData};
 use crate::stored::{
     Members, UnreadableBytes, entry, from_wire, to_wire, vote_from_wire, vote_to_wire,
@@ -58,7 +58,7 @@ pub(crate) struct ServerState {
     pub(crate) installation: InstallationId,
     pub(crate) peer_address: String,
     /// Whether this replica may start a cluster.
-    pub(crate) may_found: bool,
+    pub(crate) may_bootstrap: bool,
     /// Its membership. Set before the replica runs: a restarting one must not look like one without a
     /// cluster.
     pub(crate) member: OnceLock<Member>,
@@ -85,7 +85,7 @@ impl ServerState {
         Self {
             installation,
             peer_address,
-            may_found: config.expect().is_some(),
+            may_bootstrap: config.expect().is_some(),
             member: member.map(OnceLock::from).unwrap_or_default(),
             keyring: Arc::clone(&config.keyring),
             challenge: *Uuid::new_v4().as_bytes(),
@@ -103,7 +103,7 @@ impl ServerState {
     /// Returns the running replica if it is the receiver of the message, and the sender is authenticated.
     /// Another replica may have used this address before. Only heartbeats are accepted from a removed member:
     /// their response reports the removal.
-    fn meant(
+    fn authorize(
         &self,
         extensions: &Extensions,
         envelope: Option<&wire::Envelope>,
@@ -147,7 +147,7 @@ impl ServerState {
             return Err(Status::failed_precondition(problem));
         }
         local.peer_status.set_wall(from, envelope.wall_ms);
-        if self.is_named(extensions, from, &envelope.address) {
+        if self.certificate_matches(extensions, from, &envelope.address) {
             local.peer_status.set_address(from, &envelope.address);
         }
         Ok(local)
@@ -155,7 +155,7 @@ impl ServerState {
 
     /// Whether the certificate of a call is valid for a replica at `address`: if certificates contain hosts,
     /// a replica must not claim the address of another one.
-    fn is_named(&self, extensions: &Extensions, from: ReplicaId, address: &str) -> bool {
+    fn certificate_matches(&self, extensions: &Extensions, from: ReplicaId, address: &str) -> bool {
         let Some(names) = self.security.names() else {
             return true;
         };
@@ -180,7 +180,7 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::AppendResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.meant(&extensions, envelope, MessageKind::Ballot(request.vote))?;
+        let local = self.authorize(&extensions, envelope, MessageKind::Ballot(request.vote))?;
         let entries = request.entries.into_iter().map(|e| {
             let id =
                 e.id.map(from_wire)
@@ -213,7 +213,7 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::VoteResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.meant(&extensions, envelope, MessageKind::Ballot(request.vote))?;
+        let local = self.authorize(&extensions, envelope, MessageKind::Ballot(request.vote))?;
         let vote = VoteRequest::new(
             vote_from_wire(present(request.vote, "vote")?),
             request.last.map(from_wire),
@@ -238,7 +238,7 @@ impl Replica for ServerState {
             ));
         };
         let sent = MessageKind::Ballot(header.vote);
-        let local = self.meant(&extensions, header.envelope.as_ref(), sent)?;
+        let local = self.authorize(&extensions, header.envelope.as_ref(), sent)?;
         let _alone = self
             .installing
             .try_acquire()
@@ -271,7 +271,7 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::ProposeResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.meant(&extensions, envelope, MessageKind::Call)?;
+        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
         let sender = ReplicaId(request.envelope.map_or(0, |e| e.from));
         let outcomes = propose::receive(local, sender, &request.proposals).await?;
         Ok(Response::new(wire::ProposeResponse { outcomes }))
@@ -279,14 +279,14 @@ impl Replica for ServerState {
 
     async fn beat(
         &self,
-        request: Request<wire::BeatRequest>,
-    ) -> Result<Response<wire::BeatResponse>, Status> {
+        request: Request<wire::HeartbeatRequest>,
+    ) -> Result<Response<wire::HeartbeatResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.meant(&extensions, envelope, MessageKind::Heartbeat)?;
+        let local = self.authorize(&extensions, envelope, MessageKind::Heartbeat)?;
         let from = request.envelope.as_ref().map_or(0, |e| e.from);
         let result = Some(heartbeat::answer(local, ReplicaId(from), &request));
-        Ok(Response::new(wire::BeatResponse { result }))
+        Ok(Response::new(wire::HeartbeatResponse { result }))
     }
 
     async fn take_over(
@@ -295,7 +295,7 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::Empty>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.meant(&extensions, envelope, MessageKind::Call)?;
+        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
         let from = request.envelope.as_ref().map(|e| ReplicaId(e.from));
         if from != local.leader() {
             return Err(Status::failed_precondition("the sender is not the leader"));
@@ -310,7 +310,7 @@ impl Replica for ServerState {
     ) -> Result<Response<wire::ReadIndexResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
         let envelope = request.envelope.as_ref();
-        let local = self.meant(&extensions, envelope, MessageKind::Call)?;
+        let local = self.authorize(&extensions, envelope, MessageKind::Call)?;
         let result = match local.leads() {
             false => ReadAt::NotLeader(wire::Empty {}),
             true => {
@@ -337,7 +337,7 @@ impl Admission for ServerState {
             replica: member.map_or(0, |m| m.replica.0),
             installation: self.installation.0.to_be_bytes().to_vec().into(),
             peer_address: self.peer_address.clone(),
-            would_found: member.is_none() && self.may_found,
+            would_bootstrap: member.is_none() && self.may_bootstrap,
             challenge: self.challenge.to_vec().into(),
         }))
     }
@@ -349,7 +349,7 @@ impl Admission for ServerState {
         let local = self.running()?;
         let from = request.remote_addr().map(|address| address.ip());
         let (_, extensions, request) = request.into_parts();
-        let answer = self.let_in(local, &extensions, request).await;
+        let answer = self.admit(local, &extensions, request).await;
         let reason = match &answer {
             Ok(answer) if answer.keks_lacking.is_empty() => None,
             Ok(_) => Some(JoinRefusal::AnotherKek),
@@ -357,7 +357,7 @@ impl Admission for ServerState {
         };
         if let Some(reason) = reason {
             let me = local.me.replica;
-            local.refused.note(me, from, reason, local.clock.now());
+            local.refused.count(me, from, reason, local.clock.now());
         }
         answer.map(Response::new)
     }
@@ -365,7 +365,7 @@ impl Admission for ServerState {
 
 impl ServerState {
     /// Admits a new replica, or returns the reason for the refusal.
-    async fn let_in(
+    async fn admit(
         &self,
         local: &Local,
         extensions: &Extensions,
@@ -387,9 +387,9 @@ impl ServerState {
         }
         let certificate_request = match &self.security {
             Security::BuiltIn(built_in) => {
-                let asked = built_in.asked(&request)?;
-                self.knows(local, &asked).await?;
-                Some((built_in, asked))
+                let checked = built_in.check_join_request(&request)?;
+                self.check_token_known(local, &checked).await?;
+                Some((built_in, checked))
             }
             Security::Files(files) => {
                 files.check_joining_host(&local.views.state(), &request.peer_address)?;
@@ -401,39 +401,39 @@ impl ServerState {
             }
             Security::Plain => None,
         };
-        if let Some(refused) = without_kek(local, &request) {
+        if let Some(refused) = missing_kek_response(local, &request) {
             return Ok(refused);
         }
         security::check_join(&self.keyring, &self.challenge, &request)?;
-        let Some((built_in, asked)) = certificate_request else {
+        let Some((built_in, checked)) = certificate_request else {
             let register = Command::RegisterReplica(RegisterReplica {
                 installation,
                 peer_address: request.peer_address,
                 api_address: request.api_address,
             });
-            return Ok(welcome(local, place(local, register).await?));
+            return Ok(join_response(local, propose_join(local, register).await?));
         };
         let admit = Command::AdmitReplica(AdmitReplica {
-            token: asked.token,
+            token: checked.token,
             installation,
-            key: asked.key,
+            key: checked.key,
             peer_address: request.peer_address,
             api_address: request.api_address,
         });
-        let replica = place(local, admit).await?;
+        let replica = propose_join(local, admit).await?;
         let state = local.views.state();
-        let (certificate, authority) = built_in.certify(&state, local.me, replica, &asked)?;
+        let (certificate, ca) = built_in.certify(&state, local.me, replica, &checked)?;
         Ok(wire::JoinResponse {
             certificate: certificate.into(),
-            authority: authority.into(),
-            ..welcome(local, replica)
+            ca: ca.into(),
+            ..join_response(local, replica)
         })
     }
 
     /// Checks that a token is known before a log entry is written for it. This replica may not have a new
     /// token yet.
-    async fn knows(&self, local: &Local, asked: &Asked) -> Result<(), Status> {
-        let known = || local.views.state().join_tokens.contains_key(&asked.token);
+    async fn check_token_known(&self, local: &Local, checked: &CheckedJoin) -> Result<(), Status> {
+        let known = || local.views.state().join_tokens.contains_key(&checked.token);
         if known() {
             return Ok(());
         }
@@ -451,7 +451,7 @@ impl ServerState {
 }
 
 /// Returns the response to a new replica that lacks the cluster's key-encryption key.
-fn without_kek(local: &Local, request: &wire::JoinRequest) -> Option<wire::JoinResponse> {
+fn missing_kek_response(local: &Local, request: &wire::JoinRequest) -> Option<wire::JoinResponse> {
     let state = local.views.state();
     let in_use: BTreeSet<&String> = state.data_keys.values().map(|key| &key.kek).collect();
     let lacking = in_use.into_iter().filter(|k| !request.keks.contains(*k));
@@ -471,7 +471,7 @@ fn without_kek(local: &Local, request: &wire::JoinRequest) -> Option<wire::JoinR
 }
 
 /// Proposes `command`, and returns the id of the new replica.
-async fn place(local: &Local, command: Command) -> Result<ReplicaId, Status> {
+async fn propose_join(local: &Local, command: Command) -> Result<ReplicaId, Status> {
     let answer = propose::propose(local, command).await;
     let answer = answer.map_err(|e| Status::unavailable(e.to_string()))?;
     match answer.outcome {
@@ -484,7 +484,7 @@ async fn place(local: &Local, command: Command) -> Result<ReplicaId, Status> {
     }
 }
 
-fn welcome(local: &Local, replica: ReplicaId) -> wire::JoinResponse {
+fn join_response(local: &Local, replica: ReplicaId) -> wire::JoinResponse {
     wire::JoinResponse {
         cluster: local.me.cluster.0.to_be_bytes().to_vec().into(),
         replica: replica.0,

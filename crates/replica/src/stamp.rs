@@ -7,7 +7,7 @@ use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
 use evermint_protocol::clock::majority;
 
-use crate::clock::Timekeeper;
+use crate::clock::SharedClock;
 use crate::peer_status::PeerStatus;
 use crate::raft::{Raft, membership};
 use crate::view::Views;
@@ -18,7 +18,7 @@ pub(crate) struct Stamper {
     pub(crate) me: ReplicaId,
     pub(crate) raft: Raft,
     pub(crate) views: Arc<Views>,
-    pub(crate) clock: Timekeeper,
+    pub(crate) clock: SharedClock,
     pub(crate) peer_status: Arc<PeerStatus>,
 }
 

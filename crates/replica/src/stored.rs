@@ -15,13 +15,13 @@ use crate::raft::{Entry, Peer};
 
 /// Position of an entry in the log, with the leader that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) struct Mark {
+pub(crate) struct StoredLogId {
     pub(crate) term: u64,
     pub(crate) leader: u64,
     pub(crate) index: u64,
 }
 
-impl From<LogId<u64>> for Mark {
+impl From<LogId<u64>> for StoredLogId {
     fn from(id: LogId<u64>) -> Self {
         Self {
             term: id.leader_id.term,
@@ -31,9 +31,12 @@ impl From<LogId<u64>> for Mark {
     }
 }
 
-impl From<Mark> for LogId<u64> {
-    fn from(mark: Mark) -> Self {
-        Self::new(CommittedLeaderId::new(mark.term, mark.leader), mark.index)
+impl From<StoredLogId> for LogId<u64> {
+    fn from(stored_id: StoredLogId) -> Self {
+        Self::new(
+            CommittedLeaderId::new(stored_id.term, stored_id.leader),
+            stored_id.index,
+        )
     }
 }
 
@@ -100,7 +103,7 @@ pub(crate) fn vote_from_wire(ballot: wire::Ballot) -> Vote<u64> {
 /// A membership and the entry that set it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Members {
-    set_by: Option<Mark>,
+    set_by: Option<StoredLogId>,
     configs: Vec<BTreeSet<u64>>,
     peers: BTreeMap<u64, Peer>,
 }
@@ -122,7 +125,7 @@ impl Members {
 impl From<&StoredMembership<u64, Peer>> for Members {
     fn from(stored: &StoredMembership<u64, Peer>) -> Self {
         Self {
-            set_by: stored.log_id().map(Mark::from),
+            set_by: stored.log_id().map(StoredLogId::from),
             ..Self::plain(stored.membership())
         }
     }
@@ -234,7 +237,7 @@ mod tests {
 
     #[test]
     fn every_kind_of_entry_is_read_back() {
-        let id: LogId<u64> = Mark {
+        let id: LogId<u64> = StoredLogId {
             term: 3,
             leader: 2,
             index: 7,

@@ -3,7 +3,7 @@
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};
 
-use crate::clock::{SystemClock, Timekeeper};
+use crate::clock::{SharedClock, SystemClock};
 use crate::durable::{Store, SyncPolicy};
 use crate::log::LogStore;
 use crate::machine::Machine;
@@ -17,7 +17,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, tempfile::TempDir> for SuiteBui
         let policy = SyncPolicy::Durable;
         let store = Store::open(&dir.path().join("store"), 1 << 20, policy).unwrap();
         let log = LogStore::open(&store, &dir.path().join("guard"), policy).unwrap();
-        let clock = Timekeeper::new(std::sync::Arc::new(SystemClock));
+        let clock = SharedClock::new(std::sync::Arc::new(SystemClock));
         let machine = Machine::open(&store, clock).unwrap();
         Ok((dir, log, machine))
     }

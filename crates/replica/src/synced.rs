@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::durable::StoreError;
-use crate::stored::Mark;
+use crate::stored::StoredLogId;
 
 /// How long a message without entries waits for the disk, so that followers learn of a commit at once and not with the
 /// next heartbeat.
@@ -27,7 +27,7 @@ pub(crate) struct Synced(Arc<watch::Sender<SyncActivity>>);
 #[derive(Debug)]
 struct SyncActivity {
     /// The newest entry on the disk.
-    last: Option<Mark>,
+    last: Option<StoredLogId>,
     /// Syncs that have not ended.
     running: u32,
     /// The end of the newest sync, or the start of the first one after a pause.
@@ -37,7 +37,7 @@ struct SyncActivity {
 
 impl Synced {
     /// For a log that is on the disk up to `last`.
-    pub(crate) fn new(last: Option<Mark>) -> Self {
+    pub(crate) fn new(last: Option<StoredLogId>) -> Self {
         Self(Arc::new(watch::Sender::new(SyncActivity {
             last,
             running: 0,
@@ -58,7 +58,7 @@ impl Synced {
     }
 
     /// Records that a sync of the log up to `last` has ended.
-    pub(crate) fn end(&self, last: Option<Mark>, result: &io::Result<()>) {
+    pub(crate) fn end(&self, last: Option<StoredLogId>, result: &io::Result<()>) {
         self.0.send_modify(|disk| {
             disk.running -= 1;
             disk.since = Instant::now();
@@ -70,7 +70,7 @@ impl Synced {
     }
 
     /// Records that the log was truncated to `last`, and that all of it is on the disk.
-    pub(crate) fn set(&self, last: Option<Mark>) {
+    pub(crate) fn set(&self, last: Option<StoredLogId>) {
         self.0.send_modify(|disk| disk.last = last);
     }
 
@@ -128,8 +128,8 @@ mod tests {
 
     use super::*;
 
-    fn mark(index: u64) -> Mark {
-        Mark {
+    fn stored_id(index: u64) -> StoredLogId {
+        StoredLogId {
             term: 1,
             leader: 1,
             index,
@@ -138,17 +138,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn nothing_is_committed_before_it_is_on_the_disk() {
-        let synced = Synced::new(Some(mark(3)));
+        let synced = Synced::new(Some(stored_id(3)));
         synced.begin();
-        let wanted = Some(LogId::from(mark(4)));
+        let wanted = Some(LogId::from(stored_id(4)));
         assert!(synced.reach(3).now_or_never().is_some());
         assert!(synced.reach(4).now_or_never().is_none());
         assert_eq!(synced.committed(None, false).await, None);
         for has_entries in [true, false] {
             let told = synced.committed(wanted, has_entries).await;
-            assert_eq!(told, Some(mark(3).into()));
+            assert_eq!(told, Some(stored_id(3).into()));
         }
-        synced.end(Some(mark(5)), &Ok(()));
+        synced.end(Some(stored_id(5)), &Ok(()));
         synced.reach(4).await.unwrap();
         assert_eq!(synced.committed(wanted, true).await, wanted);
     }
@@ -163,9 +163,9 @@ mod tests {
         assert!(!synced.hangs(timeout));
         tokio::time::advance(2 * timeout).await;
         assert!(synced.hangs(timeout));
-        synced.end(Some(mark(1)), &Ok(()));
+        synced.end(Some(stored_id(1)), &Ok(()));
         assert!(!synced.hangs(timeout));
-        synced.end(Some(mark(1)), &Err(io::Error::other("broken")));
+        synced.end(Some(stored_id(1)), &Err(io::Error::other("broken")));
         assert!(synced.hangs(timeout));
         synced.reach(1).await.unwrap_err();
     }

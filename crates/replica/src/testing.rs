@@ -16,13 +16,13 @@ use evermint_core::version::GROUPED_RECORDS;
 use openraft::storage::{RaftLogStorage, RaftLogStorageExt, RaftStateMachine};
 use openraft::{EntryPayload, LogId, RaftLogReader, RaftSnapshotBuilder, StorageError, Vote};
 
-use crate::clock::{SystemClock, Timekeeper};
+use crate::clock::{SharedClock, SystemClock};
 use crate::durable::{Store, SyncPolicy};
 use crate::error::Error;
 use crate::log::LogStore;
 use crate::machine::Machine;
 use crate::raft::Entry;
-use crate::stored::{EncodedBatch, Mark};
+use crate::stored::{EncodedBatch, StoredLogId};
 
 /// Number of providers, which are changed repeatedly.
 const PROVIDERS: u64 = 20;
@@ -60,9 +60,9 @@ impl BareStore {
     pub async fn open(dir: &Path, policy: SyncPolicy) -> Result<Self, Error> {
         let store = Store::open(&dir.join("raft"), 1 << 20, policy)?;
         let mut log = LogStore::open(&store, &dir.join("guard"), policy)?;
-        let mut machine = Machine::open(&store, Timekeeper::new(Arc::new(SystemClock)))?;
+        let mut machine = Machine::open(&store, SharedClock::new(Arc::new(SystemClock)))?;
         let vote = log.read_vote().await.map_err(stopped)?;
-        let next = log.extent().last.map_or(0, |mark| mark.index + 1);
+        let next = log.extent().last.map_or(0, |stored_id| stored_id.index + 1);
         let from = machine.applied().map_or(0, |id| id.index + 1);
         let rest = log.try_get_log_entries(from..next).await.map_err(stopped)?;
         if rest.len() as u64 != next.saturating_sub(from) {
@@ -123,7 +123,7 @@ impl BareStore {
     ///
     /// # Errors
     /// [`Error::Stopped`] when the disk fails.
-    pub async fn append_in_vain(&mut self, count: u64) -> Result<(), Error> {
+    pub async fn append_and_truncate(&mut self, count: u64) -> Result<(), Error> {
         let entries: Vec<Entry> = (self.next..self.next + count)
             .map(|index| Entry {
                 log_id: self.id(index),
@@ -169,7 +169,7 @@ impl BareStore {
     }
 
     fn id(&self, index: u64) -> LogId<u64> {
-        Mark {
+        StoredLogId {
             term: self.term,
             leader: 1,
             index,

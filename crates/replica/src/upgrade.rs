@@ -10,12 +10,12 @@ use crate::local::Local;
 use crate::propose;
 
 /// Interval between checks.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Raises the level while this replica leads, until it stops.
 pub(crate) async fn run(local: Arc<Local>) {
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         if !local.leads() {
             continue;
         }

@@ -6,7 +6,7 @@ mod support;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::admission::{BadJoinToken, JoinTicket, JoinTokenId, sha256};
+use evermint_core::admission::{BadJoinToken, JoinTokenId, PinnedJoinToken, sha256};
 use evermint_core::audit::{AuditEvent, AuditRecord};
 use evermint_core::command::{Command, CreateJoinToken, Done, Refusal};
 use evermint_core::id::ReplicaId;
@@ -39,12 +39,12 @@ impl Site {
         Self { kek, lifetime }
     }
 
-    fn config(&self, home: &Home, ticket: Option<JoinTicket>) -> Config {
+    fn config(&self, home: &Home, join_token: Option<PinnedJoinToken>) -> Config {
         Config {
             keyring: Arc::new(Keyring::new(self.kek.clone())),
             tls: Some(Tls::BuiltIn(BuiltInTls {
                 lifetime: self.lifetime,
-                ticket,
+                join_token,
             })),
             ..home.config()
         }
@@ -62,16 +62,16 @@ impl Site {
         .await
     }
 
-    fn joining(&self, home: &Home, peer: &Node, ticket: &JoinTicket) -> Config {
+    fn joining(&self, home: &Home, peer: &Node, join_token: &PinnedJoinToken) -> Config {
         Config {
             peers: vec![peer.peer_address().to_owned()],
-            ..self.config(home, Some(ticket.clone()))
+            ..self.config(home, Some(join_token.clone()))
         }
     }
 
     async fn join(&self, home: &Home, peer: &Node) -> Node {
-        let ticket = ticket(peer).await;
-        start(self.joining(home, peer, &ticket)).await
+        let join_token = join_token(peer).await;
+        start(self.joining(home, peer, &join_token)).await
     }
 
     /// The error of a replica that may not join.
@@ -86,7 +86,7 @@ impl Site {
 }
 
 /// Creates a join token through any replica, as an operator does.
-async fn ticket(node: &Node) -> JoinTicket {
+async fn join_token(node: &Node) -> PinnedJoinToken {
     let token = sha256(Uuid::new_v4().as_bytes());
     let id = JoinTokenId(sha256(&token));
     let lifetime_ms = 600_000;
@@ -98,8 +98,8 @@ async fn ticket(node: &Node) -> JoinTicket {
         .await;
     assert_eq!(made.unwrap().outcome, Ok(Done::Ok));
     let state = node.state();
-    JoinTicket {
-        authority: sha256(&state.authority.as_ref().unwrap().certificate),
+    PinnedJoinToken {
+        ca_digest: sha256(&state.cluster_ca.as_ref().unwrap().certificate),
         token: Secret::new(token),
     }
 }
@@ -109,7 +109,7 @@ async fn replicas_join_by_a_token_each_and_a_used_or_foreign_one_lets_nobody_in(
     let site = Site::new(Duration::from_secs(3_600));
     let homes = [Home::new(), Home::new(), Home::new()];
     let first = site.found(&homes[0]).await;
-    let used = ticket(&first).await;
+    let used = join_token(&first).await;
     let second = start(site.joining(&homes[1], &first, &used)).await;
     // A new replica can join through any member.
     let third = site.join(&homes[2], &second).await;
@@ -134,7 +134,7 @@ async fn replicas_join_by_a_token_each_and_a_used_or_foreign_one_lets_nobody_in(
         (calls.reason.as_str(), calls.count),
         ("permission-denied", 1)
     );
-    let unknown = JoinTicket {
+    let unknown = PinnedJoinToken {
         token: Secret::new([0xff; 32]),
         ..used.clone()
     };
@@ -153,9 +153,9 @@ async fn replicas_join_by_a_token_each_and_a_used_or_foreign_one_lets_nobody_in(
         "{error}"
     );
     // A cluster with another authority is not accepted, and does not receive the token.
-    let good = ticket(&first).await;
-    let fooled = JoinTicket {
-        authority: [7; 32],
+    let good = join_token(&first).await;
+    let fooled = PinnedJoinToken {
+        ca_digest: [7; 32],
         ..good.clone()
     };
     let config = site.joining(&home, &first, &fooled);
@@ -244,7 +244,7 @@ async fn a_replica_that_was_removed_or_wiped_needs_another_token() {
     let mut homes = [Home::new(), Home::new(), Home::new()];
     let first = site.found(&homes[0]).await;
     let second = site.join(&homes[1], &first).await;
-    let token = ticket(&first).await;
+    let token = join_token(&first).await;
     let third = start(site.joining(&homes[2], &first, &token)).await;
     all_members([&first, &second, &third]).await;
     let removed = third.identity().0;
@@ -278,7 +278,7 @@ fn connect(site: &Site, node: &Node, names: Vec<String>) -> Channel {
 
 /// A connection with the authority in `state`, which may be stolen.
 fn connect_by(site: &Site, state: &State, node: &Node, names: Vec<String>) -> Channel {
-    let authority = state.authority.as_ref().unwrap();
+    let authority = state.cluster_ca.as_ref().unwrap();
     let ring = Keyring::new(site.kek.clone());
     let keys = state.data_keys.iter();
     ring.load(keys.map(|(id, key)| (*id, key.as_ref())))
@@ -294,7 +294,7 @@ fn connect_by(site: &Site, state: &State, node: &Node, names: Vec<String>) -> Ch
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let identity = CertifiedKey::from_der(chain, key, &provider()).unwrap();
     let mut roots = RootCertStore::empty();
-    let current = node.state().authority.clone().unwrap();
+    let current = node.state().cluster_ca.clone().unwrap();
     for trusted in current.trusted() {
         roots.add(CertificateDer::from(trusted.to_vec())).unwrap();
     }
@@ -318,9 +318,9 @@ async fn another_authority_takes_over_across_restarts_and_the_former_one_opens_n
     let cluster = first.state().replicas[&ReplicaId(1)].installation;
     let cluster = cluster.0.to_be_bytes();
     let ring = Keyring::new(site.kek.clone());
-    let heartbeat = || wire::BeatRequest {
+    let heartbeat = || wire::HeartbeatRequest {
         envelope: envelope(&cluster, 2, 1),
-        ..wire::BeatRequest::default()
+        ..wire::HeartbeatRequest::default()
     };
     let attack = async |node: &Node| {
         let channel = connect_by(&site, &stolen, node, vec![name(node, 2)]);
@@ -336,9 +336,9 @@ async fn another_authority_takes_over_across_restarts_and_the_former_one_opens_n
     first.replace_authority(None).await.unwrap();
     let again = first.replace_authority(None).await.unwrap_err();
     assert!(again.to_string().contains("is being replaced"), "{again}");
-    let old = &stolen.authority.as_ref().unwrap().certificate;
+    let old = &stolen.cluster_ca.as_ref().unwrap().certificate;
     tokio::time::sleep(Duration::from_secs(3)).await;
-    let authority = first.state().authority.clone().unwrap();
+    let authority = first.state().cluster_ca.clone().unwrap();
     assert_eq!(
         (&authority.certificate, authority.trusted().count()),
         (old, 2)
@@ -351,7 +351,7 @@ async fn another_authority_takes_over_across_restarts_and_the_former_one_opens_n
     let third = start(site.config(&homes[2], None)).await;
     for node in [&first, &second, &third] {
         let replaced = until("the old authority is not trusted any more", || async {
-            let authority = node.state().authority.clone()?;
+            let authority = node.state().cluster_ca.clone()?;
             authority.change.is_none().then_some(authority)
         });
         assert_ne!(replaced.await.certificate, *old);
@@ -385,9 +385,9 @@ async fn a_replica_speaks_for_itself_alone() {
     let cluster = cluster.0.to_be_bytes();
     let ring = Keyring::new(site.kek.clone());
     let as_replica = |channel: &Channel, from| member(channel, &ring, (&cluster, from, 1));
-    let heartbeat = |from| wire::BeatRequest {
+    let heartbeat = |from| wire::HeartbeatRequest {
         envelope: envelope(&cluster, from, 1),
-        ..wire::BeatRequest::default()
+        ..wire::HeartbeatRequest::default()
     };
     let channel = connect(&site, &first, vec![name(&first, 2)]);
     as_replica(&channel, 2).beat(heartbeat(2)).await.unwrap();

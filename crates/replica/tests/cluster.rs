@@ -344,7 +344,7 @@ async fn deleted_secrets_stay_in_the_log_until_a_replica_that_is_away_has_caught
     let back = home.restart().await;
     until("all logs are purged", || async {
         let reports = back.status().await.reports;
-        let purged = reports.values().all(|r| r.erased >= deleted.position);
+        let purged = reports.values().all(|r| r.purged >= deleted.position);
         (reports.len() == 3 && purged).then_some(())
     })
     .await;
@@ -372,7 +372,7 @@ async fn deleted_secrets_leave_the_log_although_a_replica_stays_away() {
     let deleted = first.propose(delete).await.unwrap();
     until("the log is purged", || async {
         let reports = first.status().await.reports;
-        (reports[&first.identity().0].erased >= deleted.position).then_some(())
+        (reports[&first.identity().0].purged >= deleted.position).then_some(())
     })
     .await;
 }
@@ -415,7 +415,7 @@ async fn a_deleted_secret_leaves_every_log_and_any_replica_can_tell() {
     for (_, node) in &cluster {
         let status = until("all logs are cut behind it", || async {
             let status = node.status().await;
-            let cut = |report: &ReplicaStatus| report.erased >= deleted.position;
+            let cut = |report: &ReplicaStatus| report.purged >= deleted.position;
             let all = status.reports.len() == 3 && status.reports.values().all(cut);
             all.then_some(status)
         })

@@ -18,10 +18,10 @@ use zeroize::Zeroizing;
 const OUTPUT_MAX: usize = 4096;
 
 /// Maximum length of the quoted error output, in characters.
-const COMPLAINT_MAX: usize = 200;
+const ERROR_OUTPUT_MAX: usize = 200;
 
 /// Interval between checks whether the command has exited.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs `program` with `arguments` for at most `bound`, and returns its standard output.
 ///
@@ -42,10 +42,10 @@ pub(crate) fn run(
         .spawn()
         .map_err(|error| format!("cannot be started: {error}"))?;
     let ended = end(&mut child, deadline);
-    let (status, output, complaints) = ended.inspect_err(|_| kill(&mut child))?;
+    let (status, output, error_output) = ended.inspect_err(|_| kill(&mut child))?;
     if !status.success() {
-        let complaint = complaint(&complaints, &output);
-        return Err(format!("failed ({status}): {complaint}"));
+        let error_line = error_line(&error_output, &output);
+        return Err(format!("failed ({status}): {error_line}"));
     }
     Ok(output)
 }
@@ -55,7 +55,7 @@ type OutputReader = mpsc::Receiver<std::io::Result<Printed>>;
 
 /// Waits for the exit status and both outputs until the deadline.
 fn end(child: &mut Child, deadline: Instant) -> Result<(ExitStatus, Printed, Printed), String> {
-    let (output, complaints) = (reader(child.stdout.take()), reader(child.stderr.take()));
+    let (output, error_output) = (reader(child.stdout.take()), reader(child.stderr.take()));
     let late = || "did not exit in time and was killed".to_owned();
     let unread = |error| format!("failed while its output was read: {error}");
     let left = || deadline.saturating_duration_since(Instant::now());
@@ -64,14 +64,14 @@ fn end(child: &mut Child, deadline: Instant) -> Result<(ExitStatus, Printed, Pri
     if output.len() > OUTPUT_MAX {
         return Err(format!("printed more than {OUTPUT_MAX} bytes"));
     }
-    let complaints = complaints.recv_timeout(left()).map_err(|_| late())?;
-    let complaints = complaints.map_err(unread)?;
+    let error_output = error_output.recv_timeout(left()).map_err(|_| late())?;
+    let error_output = error_output.map_err(unread)?;
     loop {
         // A program may close its output before it exits.
         match child.try_wait() {
-            Ok(Some(status)) => return Ok((status, output, complaints)),
+            Ok(Some(status)) => return Ok((status, output, error_output)),
             Ok(None) if left().is_zero() => return Err(late()),
-            Ok(None) => thread::sleep(LOOK_EVERY),
+            Ok(None) => thread::sleep(POLL_INTERVAL),
             Err(error) => return Err(unread(error)),
         }
     }
@@ -98,8 +98,8 @@ fn kill(child: &mut Child) {
 }
 
 /// The first line of the error output, without the key if it was printed there.
-fn complaint(complaints: &[u8], output: &[u8]) -> String {
-    let text = Zeroizing::new(String::from_utf8_lossy(complaints).into_owned());
+fn error_line(error_output: &[u8], output: &[u8]) -> String {
+    let text = Zeroizing::new(String::from_utf8_lossy(error_output).into_owned());
     let printed = Zeroizing::new(String::from_utf8_lossy(output).into_owned());
     let line = text.lines().map(str::trim).find(|line| !line.is_empty());
     let Some(line) = line else {
@@ -111,7 +111,7 @@ fn complaint(complaints: &[u8], output: &[u8]) -> String {
         false => line.replace(printed, "…"),
     };
     let clean = line.chars().filter(|c| !c.is_control());
-    clean.take(COMPLAINT_MAX).collect()
+    clean.take(ERROR_OUTPUT_MAX).collect()
 }
 
 #[cfg(test)]

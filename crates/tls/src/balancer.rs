@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 const HEADER_MAX: usize = 1_024;
 
 /// Interval between checks of a header that has not arrived completely.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Time for a header to arrive. Balancers send it first.
 const BOUND: Duration = Duration::from_secs(5);
@@ -83,7 +83,7 @@ async fn client(mut io: TcpStream, peer: SocketAddr) -> io::Result<(TcpStream, S
         let length = io.peek(&mut bytes).await?;
         let header = HeaderResult::parse(&bytes[..length]);
         if header.is_incomplete() && length > 0 && length < HEADER_MAX {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         let bad = |error: String| io::Error::new(io::ErrorKind::InvalidData, error);

@@ -38,7 +38,7 @@ pub struct ConnectionLimits {
     /// Pending connections of one address at the same time.
     pub pending_per_address: usize,
     /// How long a connection may be pending.
-    pub greeting: Duration,
+    pub handshake_timeout: Duration,
     /// How long a client may send nothing. Clients that are there answer the pings of HTTP/2.
     pub silence: Duration,
 }
@@ -51,7 +51,7 @@ impl Default for ConnectionLimits {
             per_address: 256,
             pending: 512,
             pending_per_address: 64,
-            greeting: Duration::from_secs(10),
+            handshake_timeout: Duration::from_secs(10),
             silence: Duration::from_secs(30),
         }
     }
@@ -290,18 +290,18 @@ enum LimiterState {
     /// Client and server agree on keys.
     Handshake,
     /// Bytes of HTTP/2 that have arrived.
-    Greeting(usize),
+    Preface(usize),
     Established,
 }
 
 impl LimitedStream {
     fn new(io: TcpStream, client: SocketAddr, slot: ConnectionSlot) -> Self {
-        let until = Instant::now() + slot.connections.limits.greeting;
+        let until = Instant::now() + slot.connections.limits.handshake_timeout;
         Self {
             io,
             client,
             slot,
-            state: LimiterState::Greeting(0),
+            state: LimiterState::Preface(0),
             until,
             timer: Box::pin(sleep_until(until)),
         }
@@ -314,14 +314,14 @@ impl LimitedStream {
 
     /// TLS is established; the greeting is still due.
     pub(crate) fn end_handshake(&mut self) {
-        self.state = LimiterState::Greeting(0);
+        self.state = LimiterState::Preface(0);
     }
 
     fn received(&mut self, bytes: usize) {
         match &mut self.state {
             LimiterState::Handshake => {}
-            LimiterState::Greeting(greeted) if *greeted + bytes < PREFACE => *greeted += bytes,
-            LimiterState::Greeting(_) => {
+            LimiterState::Preface(greeted) if *greeted + bytes < PREFACE => *greeted += bytes,
+            LimiterState::Preface(_) => {
                 self.state = LimiterState::Established;
                 self.slot.establish();
                 self.until = Instant::now() + self.slot.connections.limits.silence;

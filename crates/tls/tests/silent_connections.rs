@@ -69,7 +69,7 @@ async fn silent_connections(are_balanced: bool) {
         per_address: 500,
         pending: 100,
         pending_per_address: 40,
-        greeting: GREETING,
+        handshake_timeout: GREETING,
         silence: GREETING,
     };
     let tcp = ConnectionLimiter::new(tcp, limits).behind(Arc::new(|ip| ip == BALANCER));

@@ -243,7 +243,7 @@ impl StateView for FakeCluster {
         self.lock().state.meta.position
     }
 
-    fn in_touch(&self) -> Duration {
+    fn contact_duration(&self) -> Duration {
         Duration::MAX
     }
 

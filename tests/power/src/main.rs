@@ -43,7 +43,7 @@ async fn write(dir: &Path, policy: SyncPolicy) -> anyhow::Result<()> {
             say(&show(store.contents()))?;
         }
         if step % 23 == 22 {
-            store.append_in_vain(3).await?;
+            store.append_and_truncate(3).await?;
         }
         if step % 101 == 100 {
             store.snapshot().await?;

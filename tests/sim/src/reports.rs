@@ -7,7 +7,7 @@ use evermint_core::bundle;
 use evermint_core::command::{
     Answer, Command, DeleteProvider, DeleteRefresh, Done, MintEarly, RevokeProvider, RevokeRefresh,
 };
-use evermint_core::credential::{Early, NotEarly};
+use evermint_core::credential::{Early, EarlyMintRefusal};
 use evermint_core::id::{CredentialId, Generation, RequestId};
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
@@ -71,12 +71,16 @@ impl World {
         let Some(known) = known.filter(|c| c.generation >= generation) else {
             return self.coverage.note("reports at a replica that is behind");
         };
-        match known.may_be_early(generation, Early::Rejected, now) {
+        match known.check_early_mint(generation, Early::Rejected, now) {
             Ok(()) => self.ask_early(slot, id, generation, Early::Rejected),
-            Err(NotEarly::Superseded) => self.coverage.note("reports of a superseded value"),
-            Err(NotEarly::NotBefore(_)) => self.coverage.note("reports that came too early"),
-            Err(NotEarly::UnderWay) => self.coverage.note("reports while a mint is due"),
-            Err(NotEarly::Static | NotEarly::Stopped) => {}
+            Err(EarlyMintRefusal::Superseded) => {
+                self.coverage.note("reports of a superseded value")
+            }
+            Err(EarlyMintRefusal::NotBefore(_)) => {
+                self.coverage.note("reports that came too early")
+            }
+            Err(EarlyMintRefusal::InProgress) => self.coverage.note("reports while a mint is due"),
+            Err(EarlyMintRefusal::Static | EarlyMintRefusal::Stopped) => {}
         }
     }
 
@@ -92,7 +96,7 @@ impl World {
         let short: Vec<_> = attached
             .filter(|c| {
                 let end = c.value.as_ref().and_then(|v| v.expires_at);
-                let early = c.may_be_early(c.generation, Early::ShortLived, now);
+                let early = c.check_early_mint(c.generation, Early::ShortLived, now);
                 end.is_some_and(|end| end < good_until) && early.is_ok()
             })
             .map(|c| (c.id.clone(), c.generation))

@@ -84,7 +84,7 @@ impl World {
         let now = Now {
             clocks,
             cluster: replica.clock.read(clocks.boot),
-            in_touch: replica.freshness.in_touch(clocks.boot),
+            contact_duration: replica.freshness.contact_duration(clocks.boot),
         };
         let fresh = Revoker::new(id.clone(), me);
         if !replica.revokers.contains_key(id) && fresh.is_done(&facts) {
@@ -313,7 +313,7 @@ impl World {
                     self.coverage.note("late answers that are revoked");
                 }
                 (Some(was), Stage::Ended(ended)) => match &ended.end {
-                    End::Told => {
+                    End::Revoked => {
                         self.coverage.note("revocations that succeeded");
                         if !self.issuer.told.contains(&(id.clone(), was.tries)) {
                             let what = format!(
@@ -322,8 +322,8 @@ impl World {
                             self.broken("revocation", what);
                         }
                     }
-                    End::NotTold(_) => self.coverage.note("revocations given up"),
-                    End::Needless => self.coverage.note("revocations that were not needed"),
+                    End::NotRevoked(_) => self.coverage.note("revocations given up"),
+                    End::Expired => self.coverage.note("revocations that were not needed"),
                 },
                 _ => {}
             }

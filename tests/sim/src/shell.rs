@@ -106,9 +106,9 @@ impl World {
         let now = Now {
             clocks,
             cluster: replica.clock.read(clocks.boot),
-            in_touch: match self.mutant {
+            contact_duration: match self.mutant {
                 Some(Mutant::GambleAtOnce) => Duration::MAX,
-                _ => replica.freshness.in_touch(clocks.boot),
+                _ => replica.freshness.contact_duration(clocks.boot),
             },
         };
         let Some(shell) = replica.shells.get_mut(id) else {

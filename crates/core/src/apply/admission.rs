@@ -16,12 +16,12 @@ use crate::command::{
 use crate::record::Key;
 
 impl Tx<'_> {
-    pub(super) fn add_authority(&mut self, command: &AddClusterCa) -> Outcome {
+    pub(super) fn add_cluster_ca(&mut self, command: &AddClusterCa) -> Outcome {
         let AddClusterCa { certificate, key } = command;
-        if self.state.authority.is_some() {
+        if self.state.cluster_ca.is_some() {
             return Err(Refusal::ClusterCaExists);
         }
-        self.state.authority = Some(Arc::new(ClusterCa {
+        self.state.cluster_ca = Some(Arc::new(ClusterCa {
             certificate: certificate.to_vec(),
             key: key.clone(),
             since: self.stamp.at,
@@ -33,10 +33,10 @@ impl Tx<'_> {
     }
 
     /// Begins the change to another CA. Open join tokens name the old one, so they are deleted.
-    pub(super) fn replace_authority(&mut self, command: &ReplaceClusterCa) -> Outcome {
-        let authority = self.settled_authority()?;
+    pub(super) fn replace_cluster_ca(&mut self, command: &ReplaceClusterCa) -> Outcome {
+        let cluster_ca = self.stable_cluster_ca()?;
         let (certificate, key) = (command.certificate.clone(), command.key.clone());
-        self.put_authority(authority, Some(CaStep::Next { certificate, key }));
+        self.put_cluster_ca(cluster_ca, Some(CaStep::Next { certificate, key }));
         for (id, _) in std::mem::take(&mut self.state.join_tokens) {
             self.touched.insert(Key::JoinToken(id));
         }
@@ -45,25 +45,25 @@ impl Tx<'_> {
     }
 
     /// Does the next step of the change to another CA. `position` is that of the step before.
-    pub(super) fn advance_authority(&mut self, command: &AdvanceClusterCa) -> Outcome {
+    pub(super) fn advance_cluster_ca(&mut self, command: &AdvanceClusterCa) -> Outcome {
         let position = command.position;
-        let authority = self.state.authority.as_deref().cloned();
-        let mut authority = authority.ok_or(Refusal::NoClusterCa)?;
-        let change = authority.change.take();
+        let cluster_ca = self.state.cluster_ca.as_deref().cloned();
+        let mut cluster_ca = cluster_ca.ok_or(Refusal::NoClusterCa)?;
+        let change = cluster_ca.change.take();
         let Some(change) = change.filter(|change| change.position == position) else {
             return changed(false);
         };
         match change.step {
             CaStep::Next { certificate, key } => {
-                let certificate = std::mem::replace(&mut authority.certificate, certificate);
-                authority.key = key;
-                authority.since = self.stamp.at;
-                self.put_authority(authority, Some(CaStep::Former { certificate }));
-                self.note_destruction();
+                let certificate = std::mem::replace(&mut cluster_ca.certificate, certificate);
+                cluster_ca.key = key;
+                cluster_ca.since = self.stamp.at;
+                self.put_cluster_ca(cluster_ca, Some(CaStep::Former { certificate }));
+                self.require_log_purge();
                 self.audit_change("replace-authority", "the new one signs");
             }
             CaStep::Former { .. } => {
-                self.put_authority(authority, None);
+                self.put_cluster_ca(cluster_ca, None);
                 self.audit_change(
                     "replace-authority",
                     "the former one is not trusted any more",
@@ -73,27 +73,27 @@ impl Tx<'_> {
         changed(true)
     }
 
-    fn put_authority(&mut self, mut authority: ClusterCa, step: Option<CaStep>) {
+    fn put_cluster_ca(&mut self, mut cluster_ca: ClusterCa, step: Option<CaStep>) {
         let position = self.stamp.position;
-        authority.change = step.map(|step| CaChange { position, step });
-        self.state.authority = Some(Arc::new(authority));
+        cluster_ca.change = step.map(|step| CaChange { position, step });
+        self.state.cluster_ca = Some(Arc::new(cluster_ca));
         self.touched.insert(Key::ClusterCa);
     }
 
     /// The CA, if it is not being replaced.
-    fn settled_authority(&self) -> Result<ClusterCa, Refusal> {
-        let authority = self.state.authority.as_deref();
-        let authority = authority.ok_or(Refusal::NoClusterCa)?;
-        match authority.change {
+    fn stable_cluster_ca(&self) -> Result<ClusterCa, Refusal> {
+        let cluster_ca = self.state.cluster_ca.as_deref();
+        let cluster_ca = cluster_ca.ok_or(Refusal::NoClusterCa)?;
+        match cluster_ca.change {
             Some(_) => Err(Refusal::ClusterCaChanges),
-            None => Ok(authority.clone()),
+            None => Ok(cluster_ca.clone()),
         }
     }
 
     /// Also removes expired tokens.
     pub(super) fn create_join_token(&mut self, command: &CreateJoinToken) -> Outcome {
         let CreateJoinToken { id, lifetime_ms } = *command;
-        self.settled_authority()?;
+        self.stable_cluster_ca()?;
         let tokens = &self.state.join_tokens;
         if tokens.contains_key(&id) {
             return changed(false);

@@ -34,7 +34,7 @@ impl Tx<'_> {
         let installation = command.installation;
         let mut replicas = self.state.replicas.values();
         let is_known = replicas.any(|r| r.installation == installation);
-        if self.state.authority.is_some() && !is_known {
+        if self.state.cluster_ca.is_some() && !is_known {
             return Err(Refusal::JoinTokenNeeded);
         }
         self.put_replica(installation, &command.peer_address, &command.api_address)

@@ -45,7 +45,7 @@ impl Tx<'_> {
         }
         let kek = keys.last().map_or("", |rewrapped| &rewrapped.to.kek);
         self.audit_change("rewrap-data-keys", format_args!("KEK {kek}"));
-        self.note_destruction();
+        self.require_log_purge();
         self.state.meta.rewrapped = self.stamp.position;
         Ok(Done::Ok)
     }
@@ -83,14 +83,14 @@ impl Tx<'_> {
                 self.state.signing_keys.insert(*id, Arc::new(key));
             }
             Place::ClusterCa | Place::NextClusterCa => {
-                let mut authority = self.state.authority.as_deref()?.clone();
-                match (&item.place, authority.change.as_mut().map(|c| &mut c.step)) {
-                    (Place::ClusterCa, _) => replace(&mut authority.key)?,
+                let mut cluster_ca = self.state.cluster_ca.as_deref()?.clone();
+                match (&item.place, cluster_ca.change.as_mut().map(|c| &mut c.step)) {
+                    (Place::ClusterCa, _) => replace(&mut cluster_ca.key)?,
                     (_, Some(CaStep::Next { key, .. })) => replace(key)?,
                     (_, Some(CaStep::Former { .. }) | None) => return None,
                 }
                 self.touched.insert(Key::ClusterCa);
-                self.state.authority = Some(Arc::new(authority));
+                self.state.cluster_ca = Some(Arc::new(cluster_ca));
             }
             Place::RevokedMaterial { revocation, name } => {
                 let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;

@@ -191,7 +191,7 @@ impl Tx<'_> {
             Command::AddSigningKey(c) => self.add_signing_key(c),
             Command::RevokeSandboxTokens(c) => self.revoke_sandbox_tokens(c),
             Command::MintEarly(c) => self.mint_early(c),
-            Command::AddClusterCa(c) => self.add_authority(c),
+            Command::AddClusterCa(c) => self.add_cluster_ca(c),
             Command::CreateJoinToken(c) => self.create_join_token(c),
             Command::AdmitReplica(c) => self.admit_replica(c),
             Command::RevokeProvider(c) => self.revoke_provider(c),
@@ -211,8 +211,8 @@ impl Tx<'_> {
             Command::RecordTokenRead(c) => self.record_token_read(c),
             Command::CorrectClock(c) => self.correct_clock(c),
             Command::ChooseVoters(c) => self.choose_voters(c),
-            Command::ReplaceClusterCa(c) => self.replace_authority(c),
-            Command::AdvanceClusterCa(c) => self.advance_authority(c),
+            Command::ReplaceClusterCa(c) => self.replace_cluster_ca(c),
+            Command::AdvanceClusterCa(c) => self.advance_cluster_ca(c),
             Command::RecordRenewal(c) => self.record_renewal(c),
             #[cfg(feature = "next-version")]
             Command::SetNext(c) => {
@@ -257,7 +257,7 @@ impl Tx<'_> {
     }
 
     /// Records that this command removes secrets, so the logs must be purged up to here.
-    fn note_destruction(&mut self) {
+    fn require_log_purge(&mut self) {
         self.state.meta.destroyed = self.stamp.position;
     }
 
@@ -326,7 +326,7 @@ mod tests {
     #[test]
     fn a_command_that_panics_is_answered_alike_and_changes_nothing() {
         let broken = |tx: &mut Tx<'_>, _: &Command| -> Outcome {
-            tx.note_destruction();
+            tx.require_log_purge();
             tx.audit_change("half", "done");
             panic!("a defect");
         };

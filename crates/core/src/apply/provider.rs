@@ -171,11 +171,11 @@ impl Tx<'_> {
             .iter()
             .any(|new| self.state.credentials.contains_key(&new.id));
         if replaces || !remove.is_empty() {
-            self.note_destruction();
+            self.require_log_purge();
         }
         for mut credential in put {
             credential.touched = self.stamp.position;
-            self.note_push(&mut credential);
+            self.record_push(&mut credential);
             self.put_credential(credential);
         }
         for credential_id in remove {
@@ -222,7 +222,7 @@ impl Tx<'_> {
                 by: users.join(", "),
             });
         }
-        self.note_destruction();
+        self.require_log_purge();
         for key in &provider.credentials {
             self.remove_credential(&CredentialId {
                 provider: id,
@@ -277,7 +277,7 @@ impl Tx<'_> {
     }
 
     /// Updates status and due time after a value was pushed.
-    fn note_push(&self, credential: &mut Credential) {
+    fn record_push(&self, credential: &mut Credential) {
         let at = self.stamp.at;
         let (Some(refresh), Some(value)) = (&mut credential.refresh, &credential.value) else {
             return;

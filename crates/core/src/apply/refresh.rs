@@ -42,7 +42,7 @@ impl Tx<'_> {
             }
         };
         if credential.refresh.is_some() {
-            self.note_destruction();
+            self.require_log_purge();
         }
         drop_doubt(&mut credential);
         // Placeholders of the old configuration become invalid.
@@ -132,7 +132,7 @@ impl Tx<'_> {
             limit::MATERIAL,
         )?;
         make_due(refresh, self.stamp.at);
-        self.note_destruction();
+        self.require_log_purge();
         self.audit_change("replace-material", id);
         self.put_credential(credential);
         Ok(Done::Ok)
@@ -163,7 +163,7 @@ impl Tx<'_> {
         } = *command;
         let mut credential = self.credential(id)?;
         let now = self.stamp.at;
-        if credential.may_be_early(generation, early, now).is_err() {
+        if credential.check_early_mint(generation, early, now).is_err() {
             return changed(false);
         }
         let value = credential.value.as_ref();
@@ -189,7 +189,7 @@ impl Tx<'_> {
         if credential.refresh.take().is_none() {
             return changed(false);
         }
-        self.note_destruction();
+        self.require_log_purge();
         drop_doubt(&mut credential);
         credential.touched = self.stamp.position;
         self.audit_change("delete-refresh", id);

@@ -60,7 +60,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
     let credentials: Vec<_> = tx.state.credentials.values().cloned().collect();
     let stopped = credentials
         .iter()
-        .filter_map(|credential| tx.begin_again(credential, restart.survivor))
+        .filter_map(|credential| tx.restart_credential(credential, restart.survivor))
         .collect();
     tx.audit_change("restart-cluster", format_args!("replica {replica}"));
     Restarted { replica, stopped }
@@ -84,7 +84,7 @@ impl Tx<'_> {
     }
 
     /// Returns the credential's id if this stops its refresh.
-    fn begin_again(
+    fn restart_credential(
         &mut self,
         credential: &Credential,
         survivor: Option<ReplicaId>,

@@ -161,11 +161,11 @@ impl Tx<'_> {
             return Err(Refusal::RevocationNotDue);
         }
         if work.needless_from.is_some_and(|end| end <= now) {
-            return self.end_revocation(revocation, &work, End::Needless);
+            return self.end_revocation(revocation, &work, End::Expired);
         }
         if work.is_over(now) {
             let cause = work.why_over();
-            return self.end_revocation(revocation, &work, End::NotTold(cause));
+            return self.end_revocation(revocation, &work, End::NotRevoked(cause));
         }
         work.tries += 1;
         work.claim = Some(RevocationAttempt {
@@ -196,7 +196,7 @@ impl Tx<'_> {
         let now = self.stamp.at;
         let Some(failure) = failure else {
             if !claim.is_outdated {
-                return self.end_revocation(revocation, &work, End::Told);
+                return self.end_revocation(revocation, &work, End::Revoked);
             }
             work.claim = None;
             work.due_at = now.min(work.until);
@@ -208,7 +208,7 @@ impl Tx<'_> {
         work.cause.clone_from(&failure.cause);
         work.due_at = now + backoff;
         if is_final(failure.class) || work.is_over(work.due_at) {
-            return self.end_revocation(revocation, &work, End::NotTold(failure.cause.clone()));
+            return self.end_revocation(revocation, &work, End::NotRevoked(failure.cause.clone()));
         }
         work.claim = None;
         revocation.stage = Stage::Open(work);
@@ -321,7 +321,7 @@ impl Tx<'_> {
 
     /// Deletes the remaining material, and stores the result.
     fn end_revocation(&mut self, mut revocation: Revocation, work: &Work, end: End) -> Outcome {
-        self.note_destruction();
+        self.require_log_purge();
         self.audit_routine(AuditEvent::Revocation {
             credential: revocation.id.credential.clone(),
             target: revocation.target,

@@ -7,7 +7,7 @@ use super::{Tx, changed};
 use crate::command::{DeleteRoute, Done, Kind, Outcome, Refusal, SetRoute};
 use crate::provider::{Route, limit};
 use crate::record::Key;
-use crate::state::WorkspaceMarks;
+use crate::state::WorkspaceMeta;
 
 impl Tx<'_> {
     pub(super) fn set_route(&mut self, command: &SetRoute) -> Outcome {
@@ -49,7 +49,7 @@ impl Tx<'_> {
         self.touched
             .insert(Key::Route(workspace.clone(), name.clone()));
         self.touched.insert(Key::Workspace(workspace.clone()));
-        let marks = WorkspaceMarks {
+        let marks = WorkspaceMeta {
             route_deleted: self.stamp.position,
         };
         self.state

@@ -94,7 +94,7 @@ impl Tx<'_> {
         for key in old {
             self.state.signing_keys.remove(&key.id);
             self.touched.insert(Key::SigningKey(key.id));
-            self.note_destruction();
+            self.require_log_purge();
         }
         let new = SigningKey {
             id,
@@ -119,7 +119,7 @@ impl Tx<'_> {
     pub(super) fn record_renewal(&mut self, command: &RecordRenewal) -> Outcome {
         let mut sandbox = self.sandbox(command.sandbox)?;
         let name = format!("{}/{}", sandbox.workspace, sandbox.name);
-        let is_shared = renewal::note(&mut sandbox.renewals, &command.renewal);
+        let is_shared = renewal::record(&mut sandbox.renewals, &command.renewal);
         self.put_sandbox(sandbox);
         self.audit_routine_change("renew-sandbox-token", &name);
         if is_shared {

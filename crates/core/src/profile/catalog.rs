@@ -35,7 +35,7 @@ impl CatalogEntry {
 
     /// Whether its fixed endpoints are allowed for all workspaces: it is built in, or an admin imported it for the
     /// platform. The endpoints in a workspace's own profile are like those that an operator configures.
-    pub fn speaks_for_platform(&self) -> bool {
+    pub fn is_platform_wide(&self) -> bool {
         match self {
             Self::Builtin(_) => true,
             Self::Custom(custom) => custom.scope == Scope::Platform,

@@ -47,7 +47,7 @@ pub struct RefreshRequest {
 #[derive(Clone, Debug)]
 pub struct Plan {
     /// The configuration for the log. Its fixed endpoints count only if the profile
-    /// [`speaks_for_platform`](super::catalog::CatalogEntry::speaks_for_platform).
+    /// [`is_platform_wide`](super::catalog::CatalogEntry::is_platform_wide).
     pub config: RefreshConfig,
     /// Secret material by name, which is sealed for the log.
     pub secrets: BTreeMap<String, Secret>,

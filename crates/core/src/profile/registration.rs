@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::template::{self, Reading};
+use super::template::{self, TemplateMatch};
 use super::{Api, ConfigKey, MaterialSpec, Profile, ProfileCredential, RefreshSpec};
 use crate::id::CredentialKey;
 use crate::strategy::Strategy;
@@ -119,7 +119,7 @@ impl Profile {
     fn read_base_url(&self, url: &str) -> Option<(BTreeMap<String, String>, bool)> {
         let apis = self.inference.iter();
         let read = apis.filter_map(|api| Some((api, template::read(&api.base_url, url)?)));
-        let read: Vec<(&Api, Reading)> = read.collect();
+        let read: Vec<(&Api, TemplateMatch)> = read.collect();
         let (api, best) = read.iter().max_by_key(|(_, reading)| reading.agreed)?;
         let mut settings = best.values.clone();
         // Conditions that all matching APIs have in common, such as the region `global`.

@@ -99,7 +99,7 @@ pub fn fill<'a>(
 
 /// The result of comparing a URL with a template.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Reading {
+pub struct TemplateMatch {
     /// The values of the placeholders.
     pub values: BTreeMap<String, String>,
     /// The number of matching segments. The host is the first one.
@@ -112,12 +112,12 @@ pub struct Reading {
 
 /// The reverse of [`fill`]: compares `url` with a template up to the first different segment. `None` if the hosts
 /// differ.
-pub fn read(template: &str, url: &str) -> Option<Reading> {
+pub fn read(template: &str, url: &str) -> Option<TemplateMatch> {
     let (scheme, template) = template.split_once("://")?;
     let url = url.strip_prefix(scheme)?.strip_prefix("://")?;
     let wanted: Vec<&str> = template.trim_end_matches('/').split('/').collect();
     let given: Vec<&str> = url.trim_end_matches('/').split('/').collect();
-    let mut reading = Reading::default();
+    let mut reading = TemplateMatch::default();
     for (wanted, given) in wanted.iter().zip(&given) {
         let Some(value) = read_segment(wanted, given) else {
             break;

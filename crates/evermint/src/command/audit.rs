@@ -17,7 +17,7 @@ use crate::gateways::ClientArgs;
 use crate::out;
 
 /// Interval between checks for new records.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum length of a line in an exported trail, in bytes.
 const LINE_MAX: u64 = 64 * 1024;
@@ -153,7 +153,7 @@ impl AuditListArgs {
                 request.since_number = record.number;
                 client.out.show_next(&record)?;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
             records = client.gateways.read(request.clone()).await?.records;
         }
     }

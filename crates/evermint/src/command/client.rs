@@ -93,7 +93,12 @@ pub struct SecretArgs {
 
 impl SecretArgs {
     /// The answer about a client with a new secret.
-    fn keep(self, client: Option<v1::Client>, secret: String, position: u64) -> Result<ClientView> {
+    fn into_view(
+        self,
+        client: Option<v1::Client>,
+        secret: String,
+        position: u64,
+    ) -> Result<ClientView> {
         let Some(path) = self.out.filter(|_| !secret.is_empty()) else {
             return Ok(ClientView::new(client, secret, position));
         };
@@ -192,7 +197,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
     client.out.say(&format!("client {} created", args.name))?;
     let created = args
         .secret
-        .keep(answer.client, answer.secret, answer.position)?;
+        .into_view(answer.client, answer.secret, answer.position)?;
     client.out.show(&created)
 }
 
@@ -238,7 +243,7 @@ async fn rotate(args: ClientRotateArgs, client: &ClientContext) -> Result<()> {
     ))?;
     let rotated = args
         .secret
-        .keep(answer.client, answer.secret, answer.position)?;
+        .into_view(answer.client, answer.secret, answer.position)?;
     client.out.show(&rotated)
 }
 

@@ -8,11 +8,11 @@ use clap::{Args, Subcommand};
 use evermint_core::profile::Profile;
 use evermint_proto::v1;
 
+use super::mint_outcome::{MintOutcome, ProgressLine, wait_for_mint};
 use super::revocation::CleanupArgs;
-use super::settle::{MintOutcome, ProgressLine, settle};
-use super::{GetArgs, ListArgs, PAGE, all_pages, delete_all, login, profile, refresh, trial};
+use super::{GetArgs, ListArgs, PAGE, all_pages, delete_all, dry_run, login, profile, refresh};
 use crate::cli::ClientContext;
-use crate::discover::{self, Discovered, GoogleArgs, Here};
+use crate::discover::{self, Discovered, GoogleArgs, LocalHost};
 use crate::duration::Time;
 use crate::exit::usage;
 use crate::out::note;
@@ -95,8 +95,8 @@ pub enum ProviderCommand {
     /// The same as `provider refresh rotate`.
     Rotate(refresh::RefreshRotateArgs),
     /// Test a provider's credentials without using up single-use material.
-    #[command(after_help = trial::EXAMPLES)]
-    Test(trial::TestArgs),
+    #[command(after_help = dry_run::EXAMPLES)]
+    Test(dry_run::TestArgs),
 }
 
 /// A name, given as an argument or with `--name`.
@@ -239,7 +239,7 @@ impl ProviderCommand {
             Self::RefreshConfig(args) => return refresh::configure(*args, client).await,
             Self::RefreshStatus(args) => refresh::status(args, client).await?,
             Self::Rotate(args) => return refresh::rotate(args, client).await,
-            Self::Test(args) => return trial::test(args, client).await,
+            Self::Test(args) => return dry_run::test(args, client).await,
         }
         Ok(ExitCode::SUCCESS)
     }
@@ -294,7 +294,7 @@ async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<Exit
             ..Discovered::default()
         },
         None if args.from_existing => {
-            discover::existing(&Here, &profile(&args.r#type, client).await?)?
+            discover::existing(&LocalHost, &profile(&args.r#type, client).await?)?
         }
         None => Discovered::default(),
     };
@@ -372,7 +372,7 @@ async fn show_minted(
     let mut missed = Vec::new();
     for status in minting {
         let Some(wait) = wait else { break };
-        let (end, newest) = settle(client, &status, written.position, wait).await?;
+        let (end, newest) = wait_for_mint(client, &status, written.position, wait).await?;
         if end != MintOutcome::Minted {
             missed.push((end, newest));
         }

@@ -12,9 +12,9 @@ use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind;
 use serde_json::json;
 
+use super::mint_outcome::{MintOutcome, wait_for_mint};
 use super::provider;
 use super::revocation::{self, CleanupArgs};
-use super::settle::{MintOutcome, settle};
 use super::{ListArgs, ReadArgs, delete_all, only_key};
 use crate::cli::ClientContext;
 use crate::discover::GoogleArgs;
@@ -249,7 +249,7 @@ impl ConfigureArgs {
             let marked = self.secret_material_key.iter().any(|marked| marked == key);
             marked || knows_as_secret(strategy, key)
         };
-        reader.note_exposed(&self.material, is_secret);
+        reader.record_exposed(&self.material, is_secret);
         let mut public = reader.plain(&self.material)?;
         let mut secrets = self.secret_material.clone();
         for given in &self.secret_material_env {
@@ -346,7 +346,7 @@ async fn await_mint(
     revoke: bool,
 ) -> Result<ExitCode> {
     let started = Instant::now();
-    let (end, newest) = settle(client, &view.refresh, view.position, wait).await?;
+    let (end, newest) = wait_for_mint(client, &view.refresh, view.position, wait).await?;
     if revoke && end == MintOutcome::Minted {
         let left = wait.get().saturating_sub(started.elapsed());
         view.revocations = revocation::ended(view.position, left, client).await?;

@@ -16,7 +16,7 @@ use crate::exit::NO_OUTCOME;
 use crate::view::Deletions;
 
 /// Interval between checks.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Options of delete commands.
 #[derive(Args, Debug)]
@@ -78,7 +78,7 @@ pub(super) async fn ended(
             |r: &v1::Revocation| r.due_at_ms.is_some_and(|due| due <= reach || r.tries > 0);
         let is_behind = answer.applied < position;
         if (is_behind || answer.revocations.iter().any(is_awaited)) && !left.is_zero() {
-            tokio::time::sleep(LOOK_EVERY.min(left)).await;
+            tokio::time::sleep(POLL_INTERVAL.min(left)).await;
             continue;
         }
         return Ok(answer.revocations);

@@ -15,7 +15,7 @@ use crate::exit::{advised, usage};
 const TOKEN_MIN: usize = 16;
 
 /// Interval between checks of the file.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct AdminTokenFile {
     path: PathBuf,
@@ -51,7 +51,7 @@ impl AdminTokenFile {
     /// one.
     pub(super) async fn follow(mut self, stop: CancellationToken) {
         let mut problem = String::new();
-        let pause = || stop.run_until_cancelled(tokio::time::sleep(LOOK_EVERY));
+        let pause = || stop.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL));
         while pause().await.is_some() {
             match read(&self.path) {
                 Ok(text) => {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use evermint_core::admission::JoinTicket;
+use evermint_core::admission::PinnedJoinToken;
 use evermint_core::secret::DataKeyId;
 use evermint_gateway::{
     AdminToken, Bounds, ClientCertificates, LocalApi, Oidc, ReadLimits, TlsFiles,
@@ -82,7 +82,7 @@ pub(super) fn node(
         PeerTls::Off => None,
         PeerTls::BuiltIn => Some(Tls::BuiltIn(BuiltInTls {
             lifetime: settings.peer_tls_lifetime.get(),
-            ticket: join_token(settings.join_token_file.as_deref())?,
+            join_token: join_token(settings.join_token_file.as_deref())?,
         })),
         PeerTls::Files => files(settings).map(Tls::Files),
     };
@@ -119,11 +119,11 @@ fn files(settings: &Settings) -> Option<evermint_replica::PeerTlsFiles> {
 }
 
 /// The join token, whose file may have been deleted after its use.
-fn join_token(path: Option<&Path>) -> Result<Option<JoinTicket>> {
+fn join_token(path: Option<&Path>) -> Result<Option<PinnedJoinToken>> {
     let Some(path) = path else { return Ok(None) };
     let file = path.display();
-    let ticket = match std::fs::read_to_string(path) {
-        Ok(text) => JoinTicket::parse(&text).map_err(|error| format!("{file} {error}")),
+    let token = match std::fs::read_to_string(path) {
+        Ok(text) => PinnedJoinToken::parse(&text).map_err(|error| format!("{file} {error}")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             tracing::info!(path = %file, "there is no join token");
             return Ok(None);
@@ -131,7 +131,7 @@ fn join_token(path: Option<&Path>) -> Result<Option<JoinTicket>> {
         Err(error) => Err(format!("cannot read the join token from {file}: {error}")),
     };
     let advice = "`evermint cluster join-token --out FILE`, where the cluster runs";
-    ticket.map(Some).map_err(|problem| advised(problem, advice))
+    token.map(Some).map_err(|problem| advised(problem, advice))
 }
 
 pub(super) fn gateway(

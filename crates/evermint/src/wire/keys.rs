@@ -28,7 +28,7 @@ use crate::exit::advised;
 use crate::settings::{KEK_FORMER_VARIABLE, KEK_VARIABLE, Settings};
 
 /// How often the leader checks whether keys have to be rotated.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often it looks for secrets under older data keys after it found none. With many credentials this takes long.
 const RESEAL_EVERY: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ fn from_file(path: &Path, access: FileAccess) -> Result<Kek> {
 
 /// Loads data keys whenever they change, and reports when the first one is loaded. Fails if one cannot be
 /// used: a replica with the wrong KEK must not own credentials that it cannot decrypt.
-pub(super) async fn keep(
+pub(super) async fn follow_data_keys(
     view: Arc<dyn StateView>,
     keyring: Arc<Keyring>,
     loaded: watch::Sender<bool>,
@@ -115,7 +115,7 @@ pub(super) async fn keep(
             Some(touched) if touched.any(|key| matches!(key, Key::DataKey(_))) => {
                 let state = view.state();
                 keyring.follow(&state)?;
-                tell_if_locked_out(&keyring, &state);
+                log_if_locked_out(&keyring, &state);
             }
             Some(_) => {}
             None => {
@@ -127,7 +127,7 @@ pub(super) async fn keep(
 }
 
 /// Logs an error if this replica could not decrypt all data keys after a restart.
-fn tell_if_locked_out(keyring: &Keyring, state: &State) {
+fn log_if_locked_out(keyring: &Keyring, state: &State) {
     let mine = keyring.kek_names();
     for (id, wrapped) in &state.data_keys {
         if !mine.contains(&wrapped.kek) {
@@ -160,7 +160,7 @@ impl KeyRotator {
             }
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(LOOK_EVERY) => {}
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -182,7 +182,7 @@ impl KeyRotator {
     async fn rewrap(&self) -> Result<()> {
         let state = self.view.state();
         let kek = self.keyring.kek_name();
-        let is_wanted = all_want(&state, &self.raft.borrow().peers, &kek);
+        let is_wanted = all_prefer(&state, &self.raft.borrow().peers, &kek);
         if !is_wanted || state.data_keys.values().all(|key| key.kek == kek) {
             return Ok(());
         }
@@ -252,7 +252,7 @@ impl KeyRotator {
 
 /// Whether every member has reported that it prefers `kek` for all data keys. One without a report may
 /// restart without that key.
-fn all_want(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>, kek: &str) -> bool {
+fn all_prefer(state: &State, peers: &BTreeMap<ReplicaId, MemberStatus>, kek: &str) -> bool {
     state.replicas.keys().all(|id| {
         let first = peers.get(id).and_then(|peer| peer.keks.first());
         first.is_some_and(|first| first == kek)

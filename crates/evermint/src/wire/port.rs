@@ -124,7 +124,7 @@ fn refused(error: Error) -> ControlError {
 }
 
 /// Keeps a recent status of the Raft group, and fails when consensus has stopped permanently.
-pub(super) async fn keep_status(
+pub(super) async fn poll_status(
     node: Node,
     tell: watch::Sender<RaftStatus>,
     stop: CancellationToken,
@@ -150,7 +150,7 @@ pub(super) fn raft_status(status: Status) -> RaftStatus {
         peer.session = Some(report.session);
         peer.last_contact = Some(report.age);
         peer.applied = Some(report.applied);
-        peer.erased = Some(report.erased);
+        peer.purged = Some(report.purged);
         peer.keks = report.keks;
         peer.clock_ahead_ms = Some(report.ahead_ms);
         peer.last_backup = report.backups.newest;

@@ -259,8 +259,8 @@ async fn nothing_that_a_compromised_replica_had_opens_anything_after_the_drill()
         cluster.run(&stolen.admin, &list).code != Some(0)
     })
     .await;
-    let former = &stolen.state.authority.as_ref().unwrap().certificate;
-    let mut trusted = state.authority.as_ref().unwrap().trusted();
+    let former = &stolen.state.cluster_ca.as_ref().unwrap().certificate;
+    let mut trusted = state.cluster_ca.as_ref().unwrap().trusted();
     assert!(trusted.all(|certificate| certificate != former));
     // Sandboxes continue with their new tokens only.
     let token = |name: &str| std::fs::read_to_string(cluster.path(name)).unwrap();

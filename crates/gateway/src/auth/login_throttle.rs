@@ -19,7 +19,7 @@ const ADDRESSES_MAX: usize = 16_384;
 /// The counter for all further addresses.
 const OTHERS: IpAddr = IpAddr::V6(std::net::Ipv6Addr::UNSPECIFIED);
 /// Maximum number of waiting refusals.
-const LINE_MAX: usize = 64;
+const WAITING_MAX: usize = 64;
 /// Maximum wait of a refusal.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time between two waiting refusals.
@@ -46,7 +46,7 @@ impl LoginThrottle {
                 burst: bounds.failed_logins_burst,
                 free_at: HashMap::new(),
             }),
-            waiting: Semaphore::new(LINE_MAX),
+            waiting: Semaphore::new(WAITING_MAX),
             line: Turn::new(()),
         }
     }
@@ -178,7 +178,7 @@ mod tests {
         }
         assert_eq!(began.elapsed(), Duration::ZERO);
         let mut line = Vec::new();
-        for _ in 0..LINE_MAX {
+        for _ in 0..WAITING_MAX {
             let mut waiting = Box::pin(logins.failed(bad));
             assert!(futures::poll!(waiting.as_mut()).is_pending());
             line.push(waiting);

@@ -30,7 +30,7 @@ pub(crate) const RENEWABLE: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// Longest token in bytes; longer ones are not parsed.
 const LENGTH_MAX: usize = 4_096;
 /// Issuer and audience of every sandbox token.
-const AUTHORITY: &str = "evermint";
+const ISSUER_AND_AUDIENCE: &str = "evermint";
 
 /// The claims, as [RFC 7519 §4.1](https://www.rfc-editor.org/rfc/rfc7519#section-4.1) defines them;
 /// times in seconds.
@@ -190,8 +190,8 @@ pub(crate) fn sign(
     let ends = ends.min(first + RENEWABLE.as_secs());
     let id = SandboxTokenId(Uuid::new_v4().as_u128());
     let claims = JwtClaims {
-        iss: AUTHORITY.to_owned(),
-        aud: AUTHORITY.to_owned(),
+        iss: ISSUER_AND_AUDIENCE.to_owned(),
+        aud: ISSUER_AND_AUDIENCE.to_owned(),
         sub: sandbox.id.to_string(),
         iat: issued,
         exp: ends,
@@ -239,8 +239,8 @@ pub(crate) fn verify(state: &State, token: &[u8]) -> Option<SandboxClaims> {
     let key = DecodingKey::from_ed_der(&key.public);
 
     let mut validation = Validation::new(Algorithm::EdDSA);
-    validation.set_issuer(&[AUTHORITY]);
-    validation.set_audience(&[AUTHORITY]);
+    validation.set_issuer(&[ISSUER_AND_AUDIENCE]);
+    validation.set_audience(&[ISSUER_AND_AUDIENCE]);
     validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
     // `SandboxClaims::check` compares it with the cluster clock.
     validation.validate_exp = false;
@@ -402,8 +402,8 @@ mod tests {
 
     fn forged_token(private: &Secret) -> String {
         let claims = JwtClaims {
-            iss: AUTHORITY.to_owned(),
-            aud: AUTHORITY.to_owned(),
+            iss: ISSUER_AND_AUDIENCE.to_owned(),
+            aud: ISSUER_AND_AUDIENCE.to_owned(),
             sub: SandboxId(1).to_string(),
             iat: 1,
             exp: 9_999_999_999,
@@ -445,7 +445,7 @@ mod tests {
             jsonwebtoken::encode(&header, &claims, &key).unwrap()
         };
         let me = SandboxId(1).to_string();
-        let by_hand = signed(Algorithm::EdDSA, &claims(AUTHORITY, &me));
+        let by_hand = signed(Algorithm::EdDSA, &claims(ISSUER_AND_AUDIENCE, &me));
         check(&state, NOW, &by_hand, Ok(()));
         for (what, bad) in [
             ("nothing", String::new()),
@@ -466,7 +466,7 @@ mod tests {
             ),
             (
                 "the public key as an HMAC secret",
-                signed(Algorithm::HS256, &claims(AUTHORITY, &me)),
+                signed(Algorithm::HS256, &claims(ISSUER_AND_AUDIENCE, &me)),
             ),
             (
                 "another audience",
@@ -476,19 +476,19 @@ mod tests {
                 "no epoch",
                 signed(
                     Algorithm::EdDSA,
-                    &claims(AUTHORITY, &me).replace(",\"epoch\":4", ""),
+                    &claims(ISSUER_AND_AUDIENCE, &me).replace(",\"epoch\":4", ""),
                 ),
             ),
             (
                 "no sandbox's id",
-                signed(Algorithm::EdDSA, &claims(AUTHORITY, "root")),
+                signed(Algorithm::EdDSA, &claims(ISSUER_AND_AUDIENCE, "root")),
             ),
             (
                 "other claims under the signature",
                 format!(
                     "{}.{}.{}",
                     parts[0],
-                    part(&claims(AUTHORITY, &me)),
+                    part(&claims(ISSUER_AND_AUDIENCE, &me)),
                     parts[2]
                 ),
             ),

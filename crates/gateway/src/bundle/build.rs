@@ -58,12 +58,12 @@ impl EncodedBundle {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fingerprint {
     generation: Position,
-    gaps: Vec<Option<Gap>>,
+    not_served: Vec<Option<NotServed>>,
 }
 
 /// Why a credential is not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Gap {
+struct NotServed {
     verdict: Verdict,
     cause: &'static str,
 }
@@ -73,12 +73,15 @@ impl Fingerprint {
     pub(crate) fn of(inputs: &Inputs, now: UnixMs) -> Self {
         Self {
             generation: inputs.generation,
-            gaps: inputs.credentials().map(|c| gap(c, now)).collect(),
+            not_served: inputs
+                .credentials()
+                .map(|c| why_not_served(c, now))
+                .collect(),
         }
     }
 }
 
-fn gap(credential: &Credential, now: UnixMs) -> Option<Gap> {
+fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
     let verdict = credential.verdict(now);
     let (verdict, cause) = match &credential.value {
         None => (verdict, "there is no value yet"),
@@ -92,11 +95,11 @@ fn gap(credential: &Credential, now: UnixMs) -> Option<Gap> {
         }
         Some(_) => return None,
     };
-    Some(Gap { verdict, cause })
+    Some(NotServed { verdict, cause })
 }
 
 /// The decrypted outputs of a credential, or the reason why there are none.
-type Opened = Result<BTreeMap<String, String>, Gap>;
+type Opened = Result<BTreeMap<String, String>, NotServed>;
 
 /// Builds the bundle at `now`.
 pub(crate) fn build(
@@ -109,8 +112,8 @@ pub(crate) fn build(
     let mut opened: BTreeMap<CredentialId, Opened> = BTreeMap::new();
     for credential in inputs.credentials() {
         opened.entry(credential.id.clone()).or_insert_with(|| {
-            if let Some(gap) = gap(credential, now) {
-                return Err(gap);
+            if let Some(why) = why_not_served(credential, now) {
+                return Err(why);
             }
             open(credential, keyring).map_err(|error| {
                 failures.push((credential.id.clone(), error));
@@ -171,7 +174,7 @@ fn environment_revision(mut public: v1::Bundle) -> u64 {
 }
 
 /// The reason for a value that cannot be decrypted.
-const UNDECRYPTABLE: Gap = Gap {
+const UNDECRYPTABLE: NotServed = NotServed {
     verdict: Verdict::Misconfigured,
     cause: "this replica cannot decrypt the value; see its log",
 };
@@ -209,7 +212,7 @@ fn assemble(
             };
             (Some(token), None)
         }
-        Err(gap) => (None, Some(unavailable(&gap))),
+        Err(why) => (None, Some(unavailable(&why))),
     };
     let mut problems = environment.problems.clone();
     let routes = inputs.routes.iter().map(|input| {
@@ -223,7 +226,7 @@ fn assemble(
                 key: String::new(),
                 cause: format!("route {} has no upstream: {error}", input.route.name),
             });
-            nowhere(input)
+            empty_upstream(input)
         });
         let key = input.credential.as_ref().map(|c| c.id.key.to_string());
         v1::ResolvedRoute {
@@ -280,7 +283,7 @@ fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstrea
         None => match environment::base_url(provider) {
             Some(url) => Ok(Upstream {
                 base_url: url.to_owned(),
-                ..nowhere(input)
+                ..empty_upstream(input)
             }),
             None => Err(NoUpstream::NoBaseUrl("base_url".to_owned())),
         },
@@ -288,7 +291,7 @@ fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstrea
 }
 
 /// An upstream without an address.
-fn nowhere(input: &RouteInput) -> Upstream {
+fn empty_upstream(input: &RouteInput) -> Upstream {
     Upstream {
         model: input.route.model.clone(),
         ..Upstream::default()
@@ -296,15 +299,15 @@ fn nowhere(input: &RouteInput) -> Upstream {
 }
 
 /// The reason for a route whose provider has no credential.
-const NO_CREDENTIAL: Gap = Gap {
+const NO_CREDENTIAL: NotServed = NotServed {
     verdict: Verdict::Misconfigured,
     cause: "the provider has no such credential",
 };
 
-fn unavailable(gap: &Gap) -> v1::Unavailable {
+fn unavailable(why: &NotServed) -> v1::Unavailable {
     v1::Unavailable {
-        verdict: encode::verdict(gap.verdict).into(),
-        cause: gap.cause.to_owned(),
+        verdict: encode::verdict(why.verdict).into(),
+        cause: why.cause.to_owned(),
     }
 }
 

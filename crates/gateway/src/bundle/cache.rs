@@ -42,34 +42,40 @@ pub(crate) struct BundleCache {
     kept: Notify,
 }
 
-/// The bundle of one sandbox. Lock `made` before `entries`.
+/// The bundle of one sandbox. Lock `built` before `entries`.
 struct CacheEntry {
     id: SandboxId,
-    made: Mutex<Made>,
+    built: Mutex<BuiltBundle>,
     /// The newest bundle; `None` once the sandbox is deleted.
     newest: watch::Sender<Option<Arc<EncodedBundle>>>,
 }
 
-struct Made {
+struct BuiltBundle {
     /// The newest position that was checked.
     checked: Position,
     inputs: Inputs,
     fingerprint: Fingerprint,
     /// `None` once the sandbox is deleted.
-    ready: Option<Arc<EncodedBundle>>,
+    encoded: Option<Arc<EncodedBundle>>,
 }
 
-impl Made {
+impl BuiltBundle {
     /// Whether one of the values has expired.
     fn ended(&self, now: UnixMs) -> bool {
-        let end = self.ready.as_ref().and_then(|ready| ready.next_expiry);
+        let end = self
+            .encoded
+            .as_ref()
+            .and_then(|encoded| encoded.next_expiry);
         end.is_some_and(|end| end <= now)
     }
 
     fn attributes(&self) -> Attributes {
         Attributes {
             providers: self.inputs.sandbox.providers.clone(),
-            next_expiry: self.ready.as_ref().and_then(|ready| ready.next_expiry),
+            next_expiry: self
+                .encoded
+                .as_ref()
+                .and_then(|encoded| encoded.next_expiry),
         }
     }
 }
@@ -117,7 +123,7 @@ impl BundleCache {
     pub(crate) fn current(&self, id: SandboxId) -> Option<Arc<EncodedBundle>> {
         match self.entry(id) {
             Some(entry) => self.refresh(&entry),
-            None => Some(self.keep(id)?.0),
+            None => Some(self.insert(id)?.0),
         }
     }
 
@@ -126,7 +132,7 @@ impl BundleCache {
         loop {
             let entry = match self.entry(id) {
                 Some(entry) => entry,
-                None => self.keep(id)?.1,
+                None => self.insert(id)?.1,
             };
             let newest = entry.newest.subscribe();
             // The entry may have been removed before the subscription; it would not be updated.
@@ -148,7 +154,7 @@ impl BundleCache {
         let changes = self.view.changes().map(|change| change.touched);
         let mut changes = changes.ready_chunks(CHANGES_MAX);
         // Changes before the subscription are not reported.
-        self.look_at(vec![Touched::Everything]).await;
+        self.handle_changes(vec![Touched::Everything]).await;
         loop {
             // Computed again after every change, which can move the cluster clock forward.
             let next_expiry = self.index().next_expiry();
@@ -159,14 +165,14 @@ impl BundleCache {
                 () = self.kept.notified() => {}
                 () = tokio::time::sleep(wait.unwrap_or_default()), if wait.is_some() => self.expire().await,
                 batch = changes.next() => match batch {
-                    Some(batch) => self.look_at(batch).await,
+                    Some(batch) => self.handle_changes(batch).await,
                     None => return,
                 },
             }
         }
     }
 
-    async fn look_at(&self, touched: Vec<Touched>) {
+    async fn handle_changes(&self, touched: Vec<Touched>) {
         let keys = || {
             touched.iter().flat_map(|t| match t {
                 Touched::Keys(keys) => keys.as_slice(),
@@ -197,16 +203,16 @@ impl BundleCache {
                 all
             }
         };
-        self.settle(due).await;
+        self.update_watched(due).await;
     }
 
     async fn expire(&self) {
         let expired = self.index().expired(self.view.now());
-        self.settle(self.entries_of(expired)).await;
+        self.update_watched(self.entries_of(expired)).await;
     }
 
     /// Updates these bundles. Those without watchers are removed.
-    async fn settle(&self, due: Vec<Arc<CacheEntry>>) {
+    async fn update_watched(&self, due: Vec<Arc<CacheEntry>>) {
         for (n, entry) in due.into_iter().enumerate() {
             if n % TURN == TURN - 1 {
                 tokio::task::yield_now().await;
@@ -234,38 +240,38 @@ impl BundleCache {
     fn refresh(&self, entry: &Arc<CacheEntry>) -> Option<Arc<EncodedBundle>> {
         let state = self.view.state();
         let now = self.view.now();
-        let mut made = entry.lock();
-        let ready = Arc::clone(made.ready.as_ref()?);
-        if made.checked >= state.meta.position && ready.is_complete() && !made.ended(now) {
-            return Some(ready);
+        let mut built = entry.lock();
+        let encoded = Arc::clone(built.encoded.as_ref()?);
+        if built.checked >= state.meta.position && encoded.is_complete() && !built.ended(now) {
+            return Some(encoded);
         }
         // Another thread may have checked a newer state meanwhile.
-        if made.checked < state.meta.position {
-            made.checked = state.meta.position;
+        if built.checked < state.meta.position {
+            built.checked = state.meta.position;
             let Some(inputs) = bundle::inputs(&state, entry.id) else {
-                made.ready = None;
+                built.encoded = None;
                 entry.newest.send_replace(None);
-                drop(made);
+                drop(built);
                 let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
                 self.forget(&mut entries, entry);
                 return None;
             };
-            let is_same = Arc::ptr_eq(&made.inputs.sandbox, &inputs.sandbox);
-            made.inputs = inputs;
+            let is_same = Arc::ptr_eq(&built.inputs.sandbox, &inputs.sandbox);
+            built.inputs = inputs;
             if !is_same {
-                self.update_index(entry, &made);
+                self.update_index(entry, &built);
             }
         }
-        let fingerprint = Fingerprint::of(&made.inputs, now);
-        if fingerprint == made.fingerprint && ready.is_complete() {
-            return Some(ready);
+        let fingerprint = Fingerprint::of(&built.inputs, now);
+        if fingerprint == built.fingerprint && encoded.is_complete() {
+            return Some(encoded);
         }
-        made.fingerprint = fingerprint;
+        built.fingerprint = fingerprint;
         self.load_keys(&state);
-        let newer = Arc::new(build(&made.inputs, &self.catalog, &self.keyring, now));
-        made.ready = Some(Arc::clone(&newer));
-        self.update_index(entry, &made);
-        if (newer.generation, &newer.revision) != (ready.generation, &ready.revision) {
+        let newer = Arc::new(build(&built.inputs, &self.catalog, &self.keyring, now));
+        built.encoded = Some(Arc::clone(&newer));
+        self.update_index(entry, &built);
+        if (newer.generation, &newer.revision) != (encoded.generation, &encoded.revision) {
             newer.log_failures();
             entry.newest.send_replace(Some(Arc::clone(&newer)));
         }
@@ -273,31 +279,31 @@ impl BundleCache {
     }
 
     /// Builds a bundle and adds it to the cache, unless another thread has added one.
-    fn keep(&self, id: SandboxId) -> Option<(Arc<EncodedBundle>, Arc<CacheEntry>)> {
+    fn insert(&self, id: SandboxId) -> Option<(Arc<EncodedBundle>, Arc<CacheEntry>)> {
         let state = self.view.state();
         self.load_keys(&state);
         let now = self.view.now();
         let inputs = bundle::inputs(&state, id)?;
-        let ready = Arc::new(build(&inputs, &self.catalog, &self.keyring, now));
-        ready.log_failures();
-        let made = Made {
+        let encoded = Arc::new(build(&inputs, &self.catalog, &self.keyring, now));
+        encoded.log_failures();
+        let built = BuiltBundle {
             checked: state.meta.position,
             fingerprint: Fingerprint::of(&inputs, now),
             inputs,
-            ready: Some(Arc::clone(&ready)),
+            encoded: Some(Arc::clone(&encoded)),
         };
         let entry = Arc::new(CacheEntry {
             id,
-            made: Mutex::new(made),
-            newest: watch::Sender::new(Some(ready)),
+            built: Mutex::new(built),
+            newest: watch::Sender::new(Some(encoded)),
         });
         let mut entries = self.entries.write().unwrap_or_else(PoisonError::into_inner);
         let kept = Arc::clone(entries.entry(id).or_insert(entry));
         drop(entries);
         self.update_index(&kept, &kept.lock());
         self.kept.notify_one();
-        let ready = self.refresh(&kept)?;
-        Some((ready, kept))
+        let encoded = self.refresh(&kept)?;
+        Some((encoded, kept))
     }
 
     fn entries(&self) -> RwLockReadGuard<'_, BTreeMap<SandboxId, Arc<CacheEntry>>> {
@@ -319,11 +325,11 @@ impl BundleCache {
     }
 
     /// Updates the index, unless the entry was removed from the cache.
-    fn update_index(&self, entry: &Arc<CacheEntry>, made: &Made) {
+    fn update_index(&self, entry: &Arc<CacheEntry>, built: &BuiltBundle) {
         let entries = self.entries();
         let kept = entries.get(&entry.id);
         if kept.is_some_and(|kept| Arc::ptr_eq(kept, entry)) {
-            self.index().set(entry.id, made.attributes());
+            self.index().set(entry.id, built.attributes());
         }
     }
 
@@ -344,7 +350,7 @@ impl BundleCache {
 }
 
 impl CacheEntry {
-    fn lock(&self) -> MutexGuard<'_, Made> {
-        self.made.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BuiltBundle> {
+        self.built.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -12,7 +12,7 @@ use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared};
 
 /// A request to the leader, shared by all reads that wait for its answer.
-type Question = Shared<BoxFuture<'static, Result<Position, ProposeError>>>;
+type PendingReadIndex = Shared<BoxFuture<'static, Result<Position, ProposeError>>>;
 
 /// Asks the leader for its commit position, once for all reads that wait at the same time.
 pub(crate) struct ReadIndexBarrier {
@@ -20,7 +20,7 @@ pub(crate) struct ReadIndexBarrier {
     /// Locked while a request is open.
     in_flight: tokio::sync::Mutex<()>,
     /// The request that is sent after the open one. New reads join it.
-    next: Mutex<Option<Question>>,
+    next: Mutex<Option<PendingReadIndex>>,
 }
 
 impl ReadIndexBarrier {
@@ -51,7 +51,7 @@ impl ReadIndexBarrier {
         question.await
     }
 
-    fn next(&self) -> std::sync::MutexGuard<'_, Option<Question>> {
+    fn next(&self) -> std::sync::MutexGuard<'_, Option<PendingReadIndex>> {
         self.next.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -100,7 +100,7 @@ mod tests {
         fn settled(&self) -> Position {
             Position(0)
         }
-        fn in_touch(&self) -> Duration {
+        fn contact_duration(&self) -> Duration {
             Duration::ZERO
         }
         fn now(&self) -> UnixMs {

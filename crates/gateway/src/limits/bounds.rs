@@ -14,7 +14,7 @@ pub struct Bounds {
     /// Maximum number of concurrent calls on one connection.
     pub streams: u32,
     /// How long TLS and the first bytes of HTTP/2 may take.
-    pub greeting: Duration,
+    pub handshake_timeout: Duration,
     /// Interval of keepalive pings.
     pub keepalive: Duration,
     /// Timeout of the response to a keepalive ping.
@@ -59,7 +59,7 @@ impl Bounds {
             per_address: self.connections_per_peer,
             pending: quarter(self.connections),
             pending_per_address: quarter(self.connections_per_peer),
-            greeting: self.greeting,
+            handshake_timeout: self.handshake_timeout,
             silence: self.keepalive + self.keepalive_timeout,
         }
     }
@@ -71,7 +71,7 @@ impl Default for Bounds {
             connections: 8_192,
             connections_per_peer: 1_024,
             streams: 512,
-            greeting: Duration::from_secs(10),
+            handshake_timeout: Duration::from_secs(10),
             keepalive: Duration::from_secs(20),
             keepalive_timeout: Duration::from_secs(10),
             header_bytes: 16 << 10,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_core::bundle;
 use evermint_core::command::{Access, Command, Kind, MintEarly, RecordAccess};
-use evermint_core::credential::{Credential, Early, NotEarly};
+use evermint_core::credential::{Credential, Early, EarlyMintRefusal};
 use evermint_core::id::{CredentialKey, Generation, Name, Position, SandboxId, Workspace};
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
@@ -122,7 +122,7 @@ impl Operations {
         call: &Call,
         sandbox: Option<&SandboxName>,
         report: TokenReport,
-    ) -> Result<(Arc<Credential>, Result<(), NotEarly>), Error> {
+    ) -> Result<(Arc<Credential>, Result<(), EarlyMintRefusal>), Error> {
         let (sandbox, permit) = self.readable_sandbox(call, sandbox).await?;
         let used = |state: &State| {
             let inputs = bundle::inputs(state, sandbox.id)?;
@@ -137,7 +137,7 @@ impl Operations {
         let credential =
             credential.ok_or_else(|| error::not_found(Kind::Credential, &report.key))?;
         let now = self.replica.now();
-        let may = credential.may_be_early(report.generation, Early::Rejected, now);
+        let may = credential.check_early_mint(report.generation, Early::Rejected, now);
         if may.is_ok() {
             let command = mint_early(&credential, Early::Rejected);
             self.propose(&permit, command).await?;
@@ -207,7 +207,8 @@ impl Operations {
         let due = inputs.credentials().filter(|c| {
             let end = c.value.as_ref().and_then(|v| v.expires_at);
             end.is_some_and(|end| end < good_until)
-                && c.may_be_early(c.generation, Early::ShortLived, now).is_ok()
+                && c.check_early_mint(c.generation, Early::ShortLived, now)
+                    .is_ok()
         });
         for credential in due {
             let command = mint_early(credential, Early::ShortLived);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::admission::{JoinTicket, JoinTokenId, sha256};
+use evermint_core::admission::{JoinTokenId, PinnedJoinToken, sha256};
 use evermint_core::command::{Command, CreateJoinToken};
 use evermint_core::id::ReplicaId;
 use evermint_core::secret::Secret;
@@ -32,7 +32,7 @@ pub(crate) struct ClusterStatus {
 
 /// A token that admits one replica.
 pub(crate) struct IssuedJoinToken {
-    pub(crate) ticket: JoinTicket,
+    pub(crate) join_token: PinnedJoinToken,
     pub(crate) expires_at: UnixMs,
 }
 
@@ -113,10 +113,10 @@ impl Operations {
         let state = self.propose(&permit, command).await?.state;
         let gone = || error::internal("the join token is gone already");
         let created = state.join_tokens.get(&id).ok_or_else(gone)?;
-        let authority = state.authority.as_ref().ok_or_else(gone)?;
+        let ca = state.cluster_ca.as_ref().ok_or_else(gone)?;
         Ok(IssuedJoinToken {
-            ticket: JoinTicket {
-                authority: sha256(&authority.certificate),
+            join_token: PinnedJoinToken {
+                ca_digest: sha256(&ca.certificate),
                 token,
             },
             expires_at: state.date(created.expires_at),

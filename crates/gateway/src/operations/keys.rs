@@ -19,7 +19,7 @@ use crate::ports::MemberStatus;
 pub(crate) struct KeyStatus {
     pub(crate) keks: Vec<KekStatus>,
     /// The condition for the next step, if the certificate authority is being replaced.
-    pub(crate) authority_waits_for: Option<String>,
+    pub(crate) ca_change_waits_for: Option<String>,
     pub(crate) state: Arc<State>,
 }
 
@@ -50,7 +50,7 @@ impl Operations {
         let peers = self.ports.control.status().peers;
         Ok(KeyStatus {
             keks: keks(&state, &peers),
-            authority_waits_for: authority_waits_for(&state, &peers),
+            ca_change_waits_for: ca_change_waits_for(&state, &peers),
             state,
         })
     }
@@ -78,9 +78,9 @@ impl Operations {
 }
 
 /// The members, as the leader knows them.
-type Peers = BTreeMap<ReplicaId, MemberStatus>;
+type MemberStatuses = BTreeMap<ReplicaId, MemberStatus>;
 
-fn keks(state: &State, peers: &Peers) -> Vec<KekStatus> {
+fn keks(state: &State, peers: &MemberStatuses) -> Vec<KekStatus> {
     let in_use = || state.data_keys.values().map(|key| &key.kek);
     let members = state.replicas.keys().filter_map(|id| peers.get(id));
     let held = members.flat_map(|peer| &peer.keks);
@@ -105,8 +105,8 @@ fn keks(state: &State, peers: &Peers) -> Vec<KekStatus> {
 }
 
 /// The replicas that have not applied the newest step of the change to another certificate authority.
-fn authority_waits_for(state: &State, peers: &Peers) -> Option<String> {
-    let change = state.authority.as_ref()?.change.as_ref()?;
+fn ca_change_waits_for(state: &State, peers: &MemberStatuses) -> Option<String> {
+    let change = state.cluster_ca.as_ref()?.change.as_ref()?;
     let (_, behind) = partition(state, peers, |peer| peer.applied >= Some(change.position));
     Some(match behind.is_empty() {
         true => "the leader, which is about to do the next step".to_owned(),
@@ -115,7 +115,7 @@ fn authority_waits_for(state: &State, peers: &Peers) -> Option<String> {
 }
 
 /// Why the cluster still needs this key.
-fn needed_for(state: &State, peers: &Peers, name: &str) -> Vec<String> {
+fn needed_for(state: &State, peers: &MemberStatuses, name: &str) -> Vec<String> {
     let wrapped = state.data_keys.iter().filter(|(_, key)| key.kek == name);
     let ids: Vec<_> = wrapped.map(|(id, _)| id.0.to_string()).collect();
     if !ids.is_empty() {
@@ -126,7 +126,7 @@ fn needed_for(state: &State, peers: &Peers, name: &str) -> Vec<String> {
         return Vec::new();
     }
     // Until a replica has purged its log, its disk can contain older wrappings.
-    let (_, not_purged) = partition(state, peers, |peer| peer.erased >= Some(rewrapped));
+    let (_, not_purged) = partition(state, peers, |peer| peer.purged >= Some(rewrapped));
     let reason = |id| format!("replica {id} may still have data keys under it on its disk");
     not_purged.iter().map(reason).collect()
 }
@@ -134,7 +134,7 @@ fn needed_for(state: &State, peers: &Peers, name: &str) -> Vec<String> {
 /// The replicas whose status is known and matches, and all others.
 fn partition(
     state: &State,
-    peers: &Peers,
+    peers: &MemberStatuses,
     matches: impl Fn(&MemberStatus) -> bool,
 ) -> (Vec<ReplicaId>, Vec<ReplicaId>) {
     let replicas = state.replicas.keys().copied();
@@ -166,7 +166,7 @@ mod tests {
         };
         state.data_keys.insert(DataKeyId(1), Arc::new(key));
         let mut known = BTreeMap::new();
-        for (n, (keks, erased)) in (1..).zip(peers) {
+        for (n, (keks, purged)) in (1..).zip(peers) {
             let id = ReplicaId(n);
             let replica = Replica {
                 id,
@@ -179,7 +179,7 @@ mod tests {
             if !keks.is_empty() {
                 let peer = MemberStatus {
                     keks: keks.iter().map(|kek| (*kek).to_owned()).collect(),
-                    erased: Some(Position(*erased)),
+                    purged: Some(Position(*purged)),
                     ..MemberStatus::default()
                 };
                 known.insert(id, peer);

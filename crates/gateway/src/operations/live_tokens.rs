@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use evermint_core::bundle;
 use evermint_core::command::{Command, RecordTokenRead};
-use evermint_core::credential::{Credential, Early, NotEarly, Phase, Value};
+use evermint_core::credential::{Credential, Early, EarlyMintRefusal, Phase, Value};
 use evermint_core::id::{CredentialKey, Generation, Name, Position, Workspace};
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
@@ -31,7 +31,7 @@ use crate::reason::Reason;
 const EARLY_MINT: Duration = Duration::from_secs(10);
 
 /// Minimum interval between checks of the state while a request waits.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Maximum retry delay in an answer without a live token.
 const RETRY_MAX: Duration = Duration::from_secs(60);
@@ -263,7 +263,7 @@ impl Operations {
             if !is_short || credential.generation != old {
                 return Ok(found);
             }
-            match credential.may_be_early(old, Early::ShortLived, now) {
+            match credential.check_early_mint(old, Early::ShortLived, now) {
                 Ok(()) if !requested => {
                     requested = true;
                     let command = mint_early(credential, Early::ShortLived);
@@ -272,7 +272,7 @@ impl Operations {
                         return Ok(found);
                     }
                 }
-                Err(NotEarly::UnderWay) if is_promising(credential) => {
+                Err(EarlyMintRefusal::InProgress) if may_succeed(credential) => {
                     if !self.wait_for_change(found.at, until).await {
                         return Ok(found);
                     }
@@ -295,7 +295,7 @@ impl Operations {
         };
         if changed {
             // Many commands are about other credentials.
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         changed
     }
@@ -327,7 +327,7 @@ fn live_value(credential: &Credential, now: UnixMs) -> Option<&Value> {
 }
 
 /// Whether a mint that is due or running can still succeed at its first attempt.
-fn is_promising(credential: &Credential) -> bool {
+fn may_succeed(credential: &Credential) -> bool {
     let refresh = credential.refresh.as_ref();
     refresh.is_some_and(|refresh| refresh.failures == 0)
         && !matches!(credential.phase, Phase::InDoubt(_))

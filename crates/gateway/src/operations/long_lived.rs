@@ -86,7 +86,7 @@ impl LongLived {
     }
 
     /// The strategies that mint with it, by the name of the material.
-    fn ways(self) -> &'static [(Strategy, &'static str)] {
+    fn strategies(self) -> &'static [(Strategy, &'static str)] {
         match self {
             Self::GoogleFile(GoogleServiceAccountJwt) => {
                 &[(GoogleServiceAccountJwt, "service_account_json")]
@@ -156,7 +156,7 @@ impl LongLived {
     }
 
     fn way(self, profile: &Profile) -> Option<(&RefreshSpec, &MaterialSpec)> {
-        self.ways().iter().find_map(|(strategy, material)| {
+        self.strategies().iter().find_map(|(strategy, material)| {
             let spec = profile.refresh_spec(None, *strategy)?;
             let material = spec.material.iter().find(|m| m.name == *material)?;
             Some((spec, material))

@@ -27,9 +27,7 @@ impl Operations {
         request: RefreshRequest,
     ) -> Result<(CredentialId, Plan), Error> {
         let found = self.profile_of(provider);
-        let speaks_for_platform = found
-            .as_ref()
-            .is_some_and(CatalogEntry::speaks_for_platform);
+        let is_platform_wide = found.as_ref().is_some_and(CatalogEntry::is_platform_wide);
         let profile = found.as_ref().map(CatalogEntry::profile);
         let key = request.key.clone();
         if key.is_none() && !validator.has("credential_key") {
@@ -92,7 +90,7 @@ impl Operations {
             plan.secrets
                 .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
             // Only built-in profiles and those of the platform can allow endpoints.
-            if !speaks_for_platform {
+            if !is_platform_wide {
                 plan.config.fixed_urls.clear();
             }
             let edits_all = call

@@ -47,7 +47,7 @@ impl DeniedCalls {
     }
 
     /// Counts a denied call.
-    pub(crate) fn note(&self, by: Origin, method: &str, reason: &str, now: UnixMs) {
+    pub(crate) fn count(&self, by: Origin, method: &str, reason: &str, now: UnixMs) {
         self.total.with_label_values(&[reason]).inc();
         let call = RefusedCalls {
             method: method.to_owned(),

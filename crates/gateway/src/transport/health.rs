@@ -26,7 +26,7 @@ const ALWAYS: [&str; 2] = ["evermint.v1.Cluster", "evermint.v1.Audit"];
 
 /// Reports the current health, and returns it.
 pub(crate) async fn start(replica: &ReplicaState, reporter: &HealthReporter) -> bool {
-    let fit = is_fit(replica);
+    let fit = can_serve(replica);
     set(reporter, &NEED_CLUSTER, fit).await;
     set(reporter, &ALWAYS, true).await;
     fit
@@ -44,7 +44,7 @@ pub(crate) async fn report(
             () = shutdown.cancelled() => break,
             () = tokio::time::sleep(EVERY) => {}
         }
-        let now = is_fit(replica);
+        let now = can_serve(replica);
         if now != fit {
             fit = now;
             set(reporter, &NEED_CLUSTER, fit).await;
@@ -55,7 +55,7 @@ pub(crate) async fn report(
 }
 
 /// Whether the replica has a state that is fresh enough to be served.
-fn is_fit(replica: &ReplicaState) -> bool {
+fn can_serve(replica: &ReplicaState) -> bool {
     replica.latest().meta.settings.is_some() && replica.check_staleness().is_ok()
 }
 

@@ -96,7 +96,7 @@ impl<'a> Exchange<'a> {
             if is_denied(error.code()) {
                 let (by, from) = (self.by.as_ref(), self.connection.address);
                 self.middleware
-                    .note_denied(by, from, self.name, error.reason.as_str());
+                    .count_denied(by, from, self.name, error.reason.as_str());
             }
             refuse(&error)
         });

@@ -87,7 +87,7 @@ impl Middleware {
             let reason = reason.or_insert(HeaderValue::from_static(default));
             if is_denied(code) {
                 let reason = reason.to_str().unwrap_or(default);
-                self.note_denied(caller.as_ref(), from, path, reason);
+                self.count_denied(caller.as_ref(), from, path, reason);
             }
         }
         trace(path, code, started);
@@ -143,7 +143,7 @@ impl Middleware {
     }
 
     /// Counts a denied call for the audit trail.
-    pub(super) fn note_denied(
+    pub(super) fn count_denied(
         &self,
         caller: Option<&Caller>,
         from: Option<IpAddr>,
@@ -152,7 +152,7 @@ impl Middleware {
     ) {
         let replica = &self.authenticator.replica;
         let by = caller::origin(caller, from, replica.id());
-        self.denied_calls.note(by, method, reason, replica.now());
+        self.denied_calls.count(by, method, reason, replica.now());
     }
 }
 

@@ -445,7 +445,7 @@ fn cluster(state: &State) -> impl PartialEq + use<> {
         state.replicas.clone(),
         state.data_keys.clone(),
         state.signing_keys.clone(),
-        state.authority.clone(),
+        state.cluster_ca.clone(),
         state.join_tokens.clone(),
         Vec::from_iter(state.profiles_in(Scope::Platform).cloned()),
     )
@@ -508,7 +508,7 @@ async fn restore(harness: &Harness, workspace: &'static str) {
         .mint(&now().minted(), "live-minted", Duration::from_secs(3_600));
     minted.outcome.unwrap();
     // A change of the authority takes two steps after its begin.
-    while let Some(change) = now().state.authority.and_then(|a| a.change.clone()) {
+    while let Some(change) = now().state.cluster_ca.and_then(|a| a.change.clone()) {
         let position = change.position;
         let next = harness
             .cluster

@@ -170,7 +170,7 @@ async fn there_are_so_many_connections_in_all() {
 
 #[tokio::test]
 async fn a_greeting_that_drips_or_stops_has_its_time() {
-    let harness = bounded(|b| b.greeting = Duration::from_millis(300)).await;
+    let harness = bounded(|b| b.handshake_timeout = Duration::from_millis(300)).await;
     for start in [&b""[..], b"P", b"PRI * HTTP/2.0\r\n\r\n"] {
         let mut connection = from([127, 0, 0, 2], &harness).await;
         connection.write_all(start).await.unwrap();

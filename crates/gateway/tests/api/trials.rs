@@ -129,7 +129,7 @@ async fn a_missing_object_and_a_replica_that_may_not_look_are_told_apart() {
         test(&harness, "TOKEN").await.unwrap_err().code(),
         Code::NotFound
     );
-    harness.cluster.never_in_touch();
+    harness.cluster.never_connected();
     let status = test(&harness, "STATIC").await.unwrap_err();
     assert_eq!(status.code(), Code::Unavailable);
     assert_eq!(

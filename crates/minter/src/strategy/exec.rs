@@ -138,11 +138,11 @@ fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minte
         for value in line.env.values() {
             redactor.add(value.as_bytes());
         }
-        let complaint = match printed.complaint.as_str() {
+        let error_line = match printed.error_line.as_str() {
             "" => "it printed no error",
             words => words,
         };
-        let cause = format!("command {name} failed ({}): {complaint}", printed.status);
+        let cause = format!("command {name} failed ({}): {error_line}", printed.status);
         return Err(failed(class, redactor.clean(&cause)));
     }
     let refused = |problem: &str| {

@@ -158,7 +158,7 @@ pub(crate) struct Staged(sled::Batch);
 
 impl Staged {
     /// Adds a record that fits one chunk and is not counted in any digest.
-    pub(crate) fn seal(&mut self, table: &Table, key: &[u8], value: &[u8]) {
+    pub(crate) fn add_summary(&mut self, table: &Table, key: &[u8], value: &[u8]) {
         for (chunk_key, bytes) in chunk::split(&table.label, key, value) {
             self.0.insert(chunk_key, bytes);
         }

@@ -15,15 +15,15 @@ use super::names;
 use crate::identity::ClusterId;
 
 /// Lifetime of an authority.
-const AUTHORITY: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
+const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
 /// Certificates are valid from this time before their creation, for replicas whose clocks are behind.
-const BEFORE: Duration = Duration::from_secs(3_600);
+const BACKDATE: Duration = Duration::from_secs(3_600);
 
 /// Creates an authority: its certificate, and its private key.
-pub(super) fn draw() -> Result<(Vec<u8>, Secret), rcgen::Error> {
+pub(super) fn generate_ca() -> Result<(Vec<u8>, Secret), rcgen::Error> {
     let key = KeyPair::generate()?;
-    let mut certificate = params(SystemTime::now(), AUTHORITY, "evermint authority");
+    let mut certificate = params(SystemTime::now(), CA_LIFETIME, "evermint authority");
     certificate.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     certificate.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let certificate = certificate.self_signed(&key)?;
@@ -99,14 +99,14 @@ pub(super) fn request(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
 }
 
 /// Returns a self-signed certificate, for a replica that has no other yet.
-pub(super) fn nobodys(key: &KeyPair) -> Result<CertificateDer<'static>, rcgen::Error> {
-    let certificate = params(SystemTime::now(), AUTHORITY, "evermint joining replica");
+pub(super) fn self_signed(key: &KeyPair) -> Result<CertificateDer<'static>, rcgen::Error> {
+    let certificate = params(SystemTime::now(), CA_LIFETIME, "evermint joining replica");
     Ok(certificate.self_signed(key)?.der().clone())
 }
 
 fn params(now: SystemTime, lifetime: Duration, name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.not_before = (now - BEFORE).into();
+    params.not_before = (now - BACKDATE).into();
     params.not_after = (now + lifetime).into();
     params.distinguished_name.push(DnType::CommonName, name);
     params
@@ -122,7 +122,7 @@ mod tests {
     /// Any certificate request from the network, with a valid token.
     #[test]
     fn fuzz_a_joining_replica_is_certified_for_a_key_that_signed_its_request_or_refused() {
-        let (certificate, key) = draw().unwrap();
+        let (certificate, key) = generate_ca().unwrap();
         let signer = CaSigner::new(&certificate, &key).unwrap();
         let kinds = [&rcgen::PKCS_ECDSA_P256_SHA256, &rcgen::PKCS_ED25519];
         let keys = kinds.map(|kind| KeyPair::generate_for(kind).unwrap());
@@ -133,10 +133,10 @@ mod tests {
         let name = |replica| ServerName::try_from(names::text(cluster, replica)).unwrap();
         let certified = |request: &CertificateRequest| {
             let issued = signer
-                .issue(cluster, replica, request.key(), BEFORE)
+                .issue(cluster, replica, request.key(), BACKDATE)
                 .unwrap();
-            assert!(names::is_good_for(&issued.certificate, &name(replica)));
-            assert!(!names::is_good_for(
+            assert!(names::is_valid_for(&issued.certificate, &name(replica)));
+            assert!(!names::is_valid_for(
                 &issued.certificate,
                 &name(ReplicaId(4))
             ));

@@ -28,16 +28,17 @@ pub(crate) struct JoinIdentity {
     keyring: Arc<Keyring>,
     installation: InstallationId,
     pub(super) key: KeyPair,
-    pub(super) admitted: Option<Admitted>,
+    pub(super) admitted: Option<JoinCertificate>,
 }
 
 /// The cluster's response to a join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Admitted {
+pub(crate) struct JoinCertificate {
     /// Its certificate in DER.
     pub(super) certificate: Vec<u8>,
     /// The authority's certificate in DER.
-    pub(super) authority: Vec<u8>,
+    #[serde(rename = "authority")]
+    pub(super) ca: Vec<u8>,
     /// The certificate's expiry in Unix seconds.
     pub(super) ends: u64,
 }
@@ -46,7 +47,7 @@ pub(crate) struct Admitted {
 struct StoredJoinKey {
     wrapped: WrappedKey,
     key: Sealed,
-    admitted: Option<Admitted>,
+    admitted: Option<JoinCertificate>,
 }
 
 impl JoinIdentity {

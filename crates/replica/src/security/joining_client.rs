@@ -15,14 +15,14 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, Sign
 #[derive(Debug)]
 pub(super) struct PinnedCaVerifier {
     /// SHA-256 of the authority's certificate; `None` takes any certificate.
-    authority: Option<[u8; 32]>,
+    ca_digest: Option<[u8; 32]>,
     provider: Arc<CryptoProvider>,
 }
 
 impl PinnedCaVerifier {
-    pub(super) fn new(authority: Option<[u8; 32]>) -> Self {
+    pub(super) fn new(ca_digest: Option<[u8; 32]>) -> Self {
         Self {
-            authority,
+            ca_digest,
             provider: evermint_tls::provider(),
         }
     }
@@ -37,13 +37,13 @@ impl ServerCertVerifier for PinnedCaVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(expected) = self.authority else {
+        let Some(expected) = self.ca_digest else {
             return Ok(ServerCertVerified::assertion());
         };
-        let authority = others.iter().find(|other| sha256(other) == expected);
-        let authority = authority.ok_or(CertificateError::UnknownIssuer)?;
+        let ca = others.iter().find(|other| sha256(other) == expected);
+        let ca = ca.ok_or(CertificateError::UnknownIssuer)?;
         let mut roots = RootCertStore::empty();
-        roots.add(authority.clone().into_owned())?;
+        roots.add(ca.clone().into_owned())?;
         let certificate = ParsedCertificate::try_from(certificate)?;
         let algorithms = self.provider.signature_verification_algorithms.all;
         verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, algorithms)?;

@@ -12,11 +12,11 @@
 //! A new replica proves the same. With built-in certificates it also needs a join token; with certificates
 //! from files, its host has to be on the list of the replica that it asks.
 
+mod built_in;
 mod cluster_ca;
 mod files;
 mod join_identity;
 mod joining_client;
-mod keeper;
 mod names;
 mod proof;
 
@@ -31,7 +31,7 @@ use crate::config::{Config, Tls};
 use crate::error::Error;
 use crate::identity::DiskIdentity;
 
-pub(crate) use keeper::{Asked, BuiltIn, advance, keep};
+pub(crate) use built_in::{BuiltIn, CheckedJoin, run_ca_change, run_renewal};
 pub(crate) use names::CertificateNames;
 pub(crate) use proof::{ProofSigner, ProofVerifier, check_join, sign_join};
 
@@ -131,7 +131,7 @@ pub(crate) fn check_certificate(
     let Some(name) = name else {
         return Ok(());
     };
-    match names::is_good_for(certificate, name) {
+    match names::is_valid_for(certificate, name) {
         true => Ok(()),
         false => Err(Status::permission_denied(format!(
             "the certificate is not that of {}",

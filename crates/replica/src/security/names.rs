@@ -62,7 +62,7 @@ pub(crate) fn host(address: &str) -> Result<ServerName<'static>, String> {
 }
 
 /// Whether a certificate with a verified signature contains `name`.
-pub(crate) fn is_good_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
+pub(crate) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
     let certificate = EndEntityCert::try_from(certificate);
     certificate.is_ok_and(|c| c.verify_is_valid_for_subject_name(name).is_ok())
 }

@@ -13,7 +13,7 @@ use evermint_proto::v1::refreshes_client::RefreshesClient;
 use serde::Deserialize;
 use tonic::Status;
 
-use super::credentials::{state_of, story};
+use super::credentials::{history_link, state_of};
 use super::pages::{self, EventRow};
 use super::{ApiRefusal, Console, ConsoleUser, clock, html};
 use crate::page::{Page, absolute};
@@ -102,7 +102,7 @@ pub(super) async fn rotate(
     };
     let mut refreshes = RefreshesClient::new(reader.api);
     refreshes.rotate_credential(request).await?;
-    let link = story(&id.workspace, id.provider.as_str(), id.key.as_str());
+    let link = history_link(&id.workspace, id.provider.as_str(), id.key.as_str());
     Ok(Redirect::to(&link).into_response())
 }
 
@@ -140,33 +140,33 @@ impl ConsoleUser {
         let mints = AuditClient::new(self.api.clone()).list_audit(request).await;
         let mints = mints.map(|list| list.into_inner().records);
         let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
-        let story = Explanation::new(refresh, mints, &cluster);
-        let refresh = &story.refresh;
+        let explanation = Explanation::new(refresh, mints, &cluster);
+        let refresh = &explanation.refresh;
         if !refresh.cause.is_empty() {
             page.problems.push(refresh.cause.clone());
         }
         let needs_help = matches!(
-            story.waits_for,
+            explanation.waits_for,
             WaitsFor::Operator | WaitsFor::Quorum | WaitsFor::Owner | WaitsFor::LostReplica
         );
         if needs_help || !refresh.remedy.is_empty() {
             page.problems
-                .push(format!("You can do: {}", story.remedy()));
+                .push(format!("You can do: {}", explanation.remedy()));
         }
-        page.fields = story.fields(times);
+        page.fields = explanation.fields(times);
         page.fields.push(("strategy", refresh.strategy.clone()));
         if !refresh.token_url.is_empty() {
             page.fields.push(("issuer", refresh.token_url.clone()));
         }
-        let next = story.next().into_iter().rev();
+        let next = explanation.next().into_iter().rev();
         page.next = next.map(|(at, text)| step(times, at, text)).collect();
-        let mints = story.mints().map(|(record, mint)| EventRow {
+        let mints = explanation.mints().map(|(record, mint)| EventRow {
             id: format!("event-{}", record.number),
             text: mint,
             ..step(times, record.at_ms, String::new())
         });
         page.mints = mints.collect();
-        page.mints_problem.clone_from(&story.mints_problem);
+        page.mints_problem.clone_from(&explanation.mints_problem);
         Ok(())
     }
 }

@@ -216,7 +216,7 @@ impl Match<'_> {
         let is_default = provider.workspace == Workspace::default_workspace();
         CredentialRow {
             id: credential.id.to_string(),
-            link: story(
+            link: history_link(
                 &provider.workspace,
                 provider.name.as_str(),
                 credential.id.key.as_str(),
@@ -242,7 +242,7 @@ impl Match<'_> {
 }
 
 /// Returns the link to the history of a credential.
-pub(super) fn story(workspace: &Workspace, provider: &str, key: &str) -> String {
+pub(super) fn history_link(workspace: &Workspace, provider: &str, key: &str) -> String {
     let workspace = workspace.to_string();
     let query = [
         ("workspace", workspace.as_str()),

@@ -12,7 +12,7 @@ use evermint_proto::v1::audit_client::AuditClient;
 use evermint_proto::v1::audit_record::Event;
 use tonic::Status;
 
-use super::credentials::{Filter, story};
+use super::credentials::{Filter, history_link};
 use super::pages::{self, Overview};
 use super::{ApiRefusal, Console, ConsoleUser, clock, html};
 use crate::page::{Cell, Page, Tone, absolute, span};
@@ -167,7 +167,7 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
     let known = credential.and_then(|(provider, key)| {
         let id: ProviderId = provider.parse().ok()?;
         let provider = state.providers.get(&id)?;
-        let link = story(&provider.workspace, provider.name.as_str(), key);
+        let link = history_link(&provider.workspace, provider.name.as_str(), key);
         Some((format!("{}/{key}", provider.name), link))
     });
     let (object, event, link) = match known {

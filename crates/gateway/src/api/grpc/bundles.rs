@@ -3,7 +3,7 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use evermint_core::credential::NotEarly;
+use evermint_core::credential::EarlyMintRefusal;
 use evermint_core::id::{Generation, Position};
 use evermint_core::time::millis;
 use evermint_proto::v1;
@@ -65,10 +65,10 @@ impl Bundles for Services {
             .report_token(&call, sandbox.as_ref(), report)
             .await?;
         let (outcome, not_before) = match due {
-            Ok(()) | Err(NotEarly::UnderWay) => (Outcome::Due, None),
-            Err(NotEarly::Superseded) => (Outcome::Superseded, None),
-            Err(NotEarly::Static | NotEarly::Stopped) => (Outcome::Stuck, None),
-            Err(NotEarly::NotBefore(at)) => (Outcome::NotYet, Some(at)),
+            Ok(()) | Err(EarlyMintRefusal::InProgress) => (Outcome::Due, None),
+            Err(EarlyMintRefusal::Superseded) => (Outcome::Superseded, None),
+            Err(EarlyMintRefusal::Static | EarlyMintRefusal::Stopped) => (Outcome::Stuck, None),
+            Err(EarlyMintRefusal::NotBefore(at)) => (Outcome::NotYet, Some(at)),
         };
         Ok(Response::new(v1::ReportTokenResponse {
             outcome: outcome.into(),

@@ -104,7 +104,7 @@ impl Cluster for Services {
         fields.finish(|| Some(()))?;
         let token = self.operations.create_join_token(&call, lifetime).await?;
         Ok(Response::new(v1::CreateJoinTokenResponse {
-            token: token.ticket.expose(),
+            token: token.join_token.expose(),
             expires_at_ms: token.expires_at.0,
             server_time_ms: self.operations.replica.date().0,
         }))
@@ -129,7 +129,7 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
             lag: peer.lag,
             last_heard_ms: peer.last_contact.map(millis),
             shards: owned.get(&member.id).copied().unwrap_or_default(),
-            erased_position: peer.erased.map(|position| position.0),
+            erased_position: peer.purged.map(|position| position.0),
             clock_ahead_ms: peer.clock_ahead_ms,
             health: encode::health(peer.health).into(),
             last_backup_ms: peer.last_backup.map(|at| at.0),

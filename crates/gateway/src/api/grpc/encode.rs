@@ -242,9 +242,9 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
         }
         Stage::Ended(ended) => {
             encoded.set_state(match &ended.end {
-                revocation::End::Told => Stated::Revoked,
-                revocation::End::NotTold(_) => Stated::NotRevoked,
-                revocation::End::Needless => Stated::EndedByItself,
+                revocation::End::Revoked => Stated::Revoked,
+                revocation::End::NotRevoked(_) => Stated::NotRevoked,
+                revocation::End::Expired => Stated::EndedByItself,
             });
             encoded.tries = ended.tries;
             encoded.cause = ended.end.cause().to_owned();
@@ -366,9 +366,9 @@ pub(crate) fn audit(state: &State, record: &AuditRecord) -> v1::AuditRecord {
                 replica: replica.map_or(0, |r| r.0),
                 tries: *tries,
                 end: match end {
-                    revocation::End::Told => End::Revoked,
-                    revocation::End::NotTold(_) => End::NotRevoked,
-                    revocation::End::Needless => End::EndedByItself,
+                    revocation::End::Revoked => End::Revoked,
+                    revocation::End::NotRevoked(_) => End::NotRevoked,
+                    revocation::End::Expired => End::EndedByItself,
                 }
                 .into(),
                 cause: end.cause().to_owned(),

@@ -85,10 +85,10 @@ fn encode_status(status: KeyStatus) -> v1::GetKeyStatusResponse {
         position: state.meta.position.0,
         keks: status.keks.into_iter().map(encode_kek).collect(),
         signing_keys: signing_keys(state),
-        authority: state.authority.as_ref().map(|authority| v1::Authority {
+        authority: state.cluster_ca.as_ref().map(|authority| v1::Authority {
             fingerprint: AuditDigest(sha256(&authority.certificate)).to_string(),
             since_ms: state.date(authority.since).0,
-            waits_for: status.authority_waits_for.unwrap_or_default(),
+            waits_for: status.ca_change_waits_for.unwrap_or_default(),
         }),
     }
 }

@@ -677,7 +677,7 @@ async fn a_replica_that_is_cut_off_serves_up_to_its_bound_and_no_longer() {
 
     bench.cluster.reconnect();
     assert_eq!(value(&bench.bundle().await, "TOKEN").as_deref(), Ok("t1"));
-    bench.cluster.never_in_touch();
+    bench.cluster.never_connected();
     let status = bench
         .get(v1::GetBundleRequest::default())
         .await

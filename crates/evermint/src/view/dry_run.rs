@@ -10,14 +10,14 @@ use crate::page::{Cell, Page, Tone, span};
 
 /// The dry run of one credential.
 #[derive(Debug, Serialize)]
-pub struct Trial {
+pub struct DryRunView {
     pub provider: String,
     pub credential_key: String,
     #[serde(flatten)]
     pub answer: v1::TestCredentialResponse,
 }
 
-impl Trial {
+impl DryRunView {
     pub fn has_failed(&self) -> bool {
         let mut steps = self.answer.steps.iter();
         steps.any(|step| step.outcome() == Outcome::Failed)
@@ -61,11 +61,11 @@ impl Trial {
 
 /// The answer of `provider test`, sorted by key.
 #[derive(Debug, Default, Serialize)]
-pub struct Many {
-    pub credentials: Vec<Trial>,
+pub struct DryRunViews {
+    pub credentials: Vec<DryRunView>,
 }
 
-impl Render for Many {
+impl Render for DryRunViews {
     fn render(&self, page: &mut Page) {
         for trial in &self.credentials {
             trial.render(page);
@@ -78,8 +78,8 @@ mod tests {
     use super::super::tests::shown;
     use super::*;
 
-    fn trial(answer: v1::TestCredentialResponse) -> Trial {
-        Trial {
+    fn trial(answer: v1::TestCredentialResponse) -> DryRunView {
+        DryRunView {
             provider: "crm".to_owned(),
             credential_key: "TOKEN".to_owned(),
             answer,
@@ -117,7 +117,7 @@ mod tests {
             replica: 2,
             ..Default::default()
         };
-        let many = Many {
+        let many = DryRunViews {
             credentials: vec![trial(answer)],
         };
         assert!(many.credentials[0].has_failed());
@@ -142,7 +142,7 @@ mod tests {
             }),
             ..Default::default()
         };
-        let many = Many {
+        let many = DryRunViews {
             credentials: vec![trial(answer)],
         };
         let text = shown(&many);

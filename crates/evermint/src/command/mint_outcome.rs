@@ -14,7 +14,7 @@ use crate::exit::NO_OUTCOME;
 use crate::page::span;
 
 /// Interval between checks of the status.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The outcome of a requested mint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
@@ -76,7 +76,7 @@ impl MintOutcome {
 
 /// Waits at most `bound` for the mint that was requested at `position`, and shows the progress on a terminal. `requested`
 /// is the status after the request. Returns the newest known status.
-pub(super) async fn settle(
+pub(super) async fn wait_for_mint(
     client: &ClientContext,
     requested: &v1::RefreshStatus,
     position: u64,
@@ -103,7 +103,7 @@ pub(super) async fn settle(
             break MintOutcome::Due;
         }
         line.show(&progress(newest.as_ref(), elapsed));
-        tokio::time::sleep(LOOK_EVERY.min(bound.get() - elapsed)).await;
+        tokio::time::sleep(POLL_INTERVAL.min(bound.get() - elapsed)).await;
     };
     Ok((end, newest.unwrap_or_else(|| requested.clone())))
 }

@@ -10,7 +10,7 @@ use super::provider;
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::{advised, success_if};
-use crate::view::trial::{Many, Trial};
+use crate::view::dry_run::{DryRunView, DryRunViews};
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -42,7 +42,7 @@ pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
         Some(key) => vec![key],
         None => keys(client, &args.provider).await?,
     };
-    let mut many = Many::default();
+    let mut many = DryRunViews::default();
     for credential_key in keys {
         let request = v1::TestCredentialRequest {
             workspace: client.workspace.clone(),
@@ -52,14 +52,14 @@ pub async fn test(args: TestArgs, client: &ClientContext) -> Result<ExitCode> {
             explain: args.explain,
         };
         // Nothing is changed, so another gateway can be asked.
-        many.credentials.push(Trial {
+        many.credentials.push(DryRunView {
             provider: args.provider.clone(),
             credential_key: request.credential_key.clone(),
             answer: client.gateways.read(request).await?,
         });
     }
     client.out.show(&many)?;
-    let failed = many.credentials.iter().any(Trial::has_failed);
+    let failed = many.credentials.iter().any(DryRunView::has_failed);
     Ok(success_if(!failed))
 }
 

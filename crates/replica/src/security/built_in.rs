@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
-use evermint_core::admission::{ClusterCa, JoinTicket, JoinTokenId, sha256};
+use evermint_core::admission::{ClusterCa, JoinTokenId, PinnedJoinToken, sha256};
 use evermint_core::audit::Origin;
 use evermint_core::command::{AddClusterCa, AdvanceClusterCa, Command, Refusal, ReplaceClusterCa};
 use evermint_core::id::ReplicaId;
@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::CertificateNames;
-use super::cluster_ca::{CaSigner, CertificateRequest, Issued, draw, nobodys, request};
-use super::join_identity::{Admitted, JoinIdentity};
+use super::cluster_ca::{CaSigner, CertificateRequest, Issued, generate_ca, request, self_signed};
+use super::join_identity::{JoinCertificate, JoinIdentity};
 use super::joining_client::PinnedCaVerifier;
 use crate::config::{BuiltInTls, Config};
 use crate::error::Error;
@@ -38,7 +38,7 @@ use crate::view::Applied;
 const RENEW_AT: u32 = 2;
 
 /// Minimum and maximum interval between checks of a certificate.
-const LOOK_EVERY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
 /// Interval between checks while the authority is replaced.
 const ADVANCE_EVERY: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ const ADVANCE_EVERY: Duration = Duration::from_secs(1);
 pub(crate) struct BuiltIn {
     keyring: Arc<Keyring>,
     pub(crate) lifetime: Duration,
-    pub(crate) ticket: Option<JoinTicket>,
+    pub(crate) join_token: Option<PinnedJoinToken>,
     pub(crate) server: watch::Sender<Arc<ServerConfig>>,
     pub(crate) client: watch::Sender<Arc<ClientConfig>>,
     pub(crate) joining_client: ClientConfigs,
@@ -59,7 +59,7 @@ pub(crate) struct BuiltIn {
 /// The certificate in use.
 struct CurrentCertificate {
     /// The digests of all trusted authorities; the first one signed it.
-    authorities: Vec<[u8; 32]>,
+    trusted_cas: Vec<[u8; 32]>,
     since: SystemTime,
     ends: SystemTime,
 }
@@ -80,17 +80,20 @@ impl BuiltIn {
     ) -> Result<Self, Error> {
         let join_identity =
             JoinIdentity::open(&config.data_dir, &config.keyring, identity.installation)?;
-        let certificate = nobodys(&join_identity.key).map_err(unusable)?;
-        let nobody = identity_of(certificate, None, &join_identity.key)?;
-        let server = server_config(nobody, ClientAuth::None)?;
+        let certificate = self_signed(&join_identity.key).map_err(unusable)?;
+        let placeholder = identity_of(certificate, None, &join_identity.key)?;
+        let server = server_config(placeholder, ClientAuth::None)?;
         // No authority has this digest: without its own certificate, a replica accepts no members.
         let client = client_config(Arc::new(PinnedCaVerifier::new(Some([0; 32]))), None)?;
-        let authority = tls.ticket.as_ref().map(|ticket| ticket.authority);
-        let joining_client = client_config(Arc::new(PinnedCaVerifier::new(authority)), None)?;
+        let ca = tls
+            .join_token
+            .as_ref()
+            .map(|join_token| join_token.ca_digest);
+        let joining_client = client_config(Arc::new(PinnedCaVerifier::new(ca)), None)?;
         Ok(Self {
             keyring: Arc::clone(&config.keyring),
             lifetime: tls.lifetime,
-            ticket: tls.ticket.clone(),
+            join_token: tls.join_token.clone(),
             server: watch::channel(Arc::new(server)).0,
             client: watch::channel(Arc::new(client)).0,
             joining_client: watch::channel(Arc::new(joining_client)).1,
@@ -105,32 +108,35 @@ impl BuiltIn {
     }
 
     /// Whether the state, or the last response of the cluster, contains the data for a member's certificate.
-    pub(crate) fn is_known(&self, state: &State) -> bool {
+    pub(crate) fn has_certificate(&self, state: &State) -> bool {
         let join_identity = lock(&self.join_identity);
         let admitted = join_identity.admitted.as_ref();
         let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
-        let is_good = |a: &Admitted| now.is_ok_and(|now| now.as_secs() < a.ends);
-        state.authority.is_some() || admitted.is_some_and(is_good)
+        let is_good = |a: &JoinCertificate| now.is_ok_and(|now| now.as_secs() < a.ends);
+        state.cluster_ca.is_some() || admitted.is_some_and(is_good)
     }
 
     /// Returns the certificate request of a new replica. Its key is on the disk before the request is sent.
-    pub(crate) fn ask(&self) -> Result<Vec<u8>, Error> {
+    pub(crate) fn certificate_request(&self) -> Result<Vec<u8>, Error> {
         let join_identity = lock(&self.join_identity);
         join_identity.write()?;
         request(&join_identity.key).map_err(unusable)
     }
 
     /// Stores the cluster's response, if it is from the authority in the join token.
-    pub(crate) fn answered(&self, answer: &wire::JoinResponse) -> Result<(), String> {
-        let expected = self.ticket.as_ref().map(|ticket| ticket.authority);
-        if Some(sha256(&answer.authority)) != expected {
+    pub(crate) fn store_join_response(&self, answer: &wire::JoinResponse) -> Result<(), String> {
+        let expected = self
+            .join_token
+            .as_ref()
+            .map(|join_token| join_token.ca_digest);
+        if Some(sha256(&answer.ca)) != expected {
             return Err("the response is not signed by the CA of the join token".to_owned());
         }
         let mut join_identity = lock(&self.join_identity);
         let ends = (SystemTime::now() + self.lifetime).duration_since(SystemTime::UNIX_EPOCH);
-        join_identity.admitted = Some(Admitted {
+        join_identity.admitted = Some(JoinCertificate {
             certificate: answer.certificate.to_vec(),
-            authority: answer.authority.to_vec(),
+            ca: answer.ca.to_vec(),
             ends: ends.unwrap_or_default().as_secs(),
         });
         join_identity.write().map_err(|e| e.to_string())
@@ -138,18 +144,18 @@ impl BuiltIn {
 
     /// Sets the identity of this replica. Data that is not in the local state yet comes from the cluster's
     /// response.
-    pub(crate) fn settle(&self, me: Member, state: &State) -> Result<(), Error> {
+    pub(crate) fn set_member(&self, me: Member, state: &State) -> Result<(), Error> {
         self.me.get_or_init(|| me);
         let join_identity = lock(&self.join_identity);
-        if state.authority.is_some() {
+        if state.cluster_ca.is_some() {
             join_identity.forget();
         } else if let Some(admitted) = &join_identity.admitted {
             let certificate = CertificateDer::from(admitted.certificate.clone());
             let ends = SystemTime::UNIX_EPOCH + Duration::from_secs(admitted.ends);
-            let authorities = [admitted.authority.as_slice()];
-            self.wear(
+            let trusted_cas = [admitted.ca.as_slice()];
+            self.install(
                 Issued { certificate, ends },
-                &authorities,
+                &trusted_cas,
                 &join_identity.key,
             )?;
         }
@@ -159,33 +165,33 @@ impl BuiltIn {
 
     /// Signs a new certificate for this replica, if there is an authority and the current one is due.
     fn renew(&self, state: &State) -> Result<(), Error> {
-        let (Some(me), Some(authority)) = (self.me.get(), &state.authority) else {
+        let (Some(me), Some(ca)) = (self.me.get(), &state.cluster_ca) else {
             return Ok(());
         };
-        let authorities: Vec<&[u8]> = authority.trusted().collect();
+        let trusted_cas: Vec<&[u8]> = ca.trusted().collect();
         let now = SystemTime::now();
         let is_good = |current: &CurrentCertificate| {
-            let trusted = authorities.iter().map(|certificate| sha256(certificate));
-            trusted.eq(current.authorities.iter().copied()) && !current.is_due(now)
+            let trusted = trusted_cas.iter().map(|certificate| sha256(certificate));
+            trusted.eq(current.trusted_cas.iter().copied()) && !current.is_due(now)
         };
         if lock(&self.current).as_ref().is_some_and(is_good) {
             return Ok(());
         }
-        let signer = self.signer(state, authority)?;
+        let signer = self.signer(state, ca)?;
         let key = KeyPair::generate().map_err(unusable)?;
         let issued = signer.issue(me.cluster, me.replica, &key, self.lifetime);
-        self.wear(issued.map_err(unusable)?, &authorities, &key)
+        self.install(issued.map_err(unusable)?, &trusted_cas, &key)
     }
 
-    /// Uses a certificate for new connections in both directions. The first one of the trusted `authorities`
+    /// Uses a certificate for new connections in both directions. The first one of the trusted `trusted_cas`
     /// signed it.
-    fn wear(&self, issued: Issued, authorities: &[&[u8]], key: &KeyPair) -> Result<(), Error> {
+    fn install(&self, issued: Issued, trusted_cas: &[&[u8]], key: &KeyPair) -> Result<(), Error> {
         let mut roots = RootCertStore::empty();
-        for authority in authorities {
-            let authority = CertificateDer::from(authority.to_vec());
-            roots.add(authority).map_err(evermint_tls::Error::from)?;
+        for ca in trusted_cas {
+            let ca = CertificateDer::from(ca.to_vec());
+            roots.add(ca).map_err(evermint_tls::Error::from)?;
         }
-        let signer = authorities
+        let signer = trusted_cas
             .first()
             .map(|a| CertificateDer::from(a.to_vec()));
         let roots = Arc::new(roots);
@@ -197,7 +203,7 @@ impl BuiltIn {
         let server = server_config(identity.clone(), ClientAuth::Optional(roots))?;
         let client = client_config(verifier, Some(identity))?;
         *lock(&self.current) = Some(CurrentCertificate {
-            authorities: authorities.iter().map(|a| sha256(a)).collect(),
+            trusted_cas: trusted_cas.iter().map(|a| sha256(a)).collect(),
             since: SystemTime::now(),
             ends: issued.ends,
         });
@@ -207,24 +213,27 @@ impl BuiltIn {
         Ok(())
     }
 
-    fn signer(&self, state: &State, authority: &ClusterCa) -> Result<CaSigner, Error> {
+    fn signer(&self, state: &State, ca: &ClusterCa) -> Result<CaSigner, Error> {
         let keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
         self.keyring.load(keys)?;
-        let key = self.keyring.open(&Context::ClusterCa, &authority.key);
-        CaSigner::new(&authority.certificate, &key?).map_err(unusable)
+        let key = self.keyring.open(&Context::ClusterCa, &ca.key);
+        CaSigner::new(&ca.certificate, &key?).map_err(unusable)
     }
 
     /// Checks the certificate request of a new replica.
     ///
     /// # Errors
     /// `INVALID_ARGUMENT`; `UNAUTHENTICATED` without a token.
-    pub(crate) fn asked(&self, join: &wire::JoinRequest) -> Result<Asked, Status> {
+    pub(crate) fn check_join_request(
+        &self,
+        join: &wire::JoinRequest,
+    ) -> Result<CheckedJoin, Status> {
         let token = Some(&join.token).filter(|token| token.len() == 32);
         let needed = || Status::unauthenticated(Refusal::JoinTokenNeeded.to_string());
         let token = token.ok_or_else(needed)?;
         let request = CertificateRequest::read(&join.certificate_request)
             .map_err(|_| Status::invalid_argument("certificate_request: cannot be read"))?;
-        Ok(Asked {
+        Ok(CheckedJoin {
             token: JoinTokenId(sha256(token)),
             key: request.digest(),
             request,
@@ -240,29 +249,29 @@ impl BuiltIn {
         state: &State,
         me: Member,
         replica: ReplicaId,
-        asked: &Asked,
+        checked: &CheckedJoin,
     ) -> Result<(Vec<u8>, Vec<u8>), Status> {
-        let authority = state.authority.as_ref();
-        let authority = authority
+        let ca = state.cluster_ca.as_ref();
+        let ca = ca
             .ok_or_else(|| Status::unavailable("this replica has not loaded the cluster CA yet"))?;
         let cannot = |e: &dyn std::fmt::Display| {
             tracing::error!(error = %e, "cannot sign the certificate of a joining replica");
             Status::unavailable("this replica cannot sign certificates; its log says why")
         };
-        let signer = self.signer(state, authority).map_err(|e| cannot(&e))?;
-        let issued = signer.issue(me.cluster, replica, asked.request.key(), self.lifetime);
+        let signer = self.signer(state, ca).map_err(|e| cannot(&e))?;
+        let issued = signer.issue(me.cluster, replica, checked.request.key(), self.lifetime);
         let issued = issued.map_err(|e| cannot(&e))?;
-        Ok((issued.certificate.to_vec(), authority.certificate.clone()))
+        Ok((issued.certificate.to_vec(), ca.certificate.clone()))
     }
 
     /// Creates the authority of the cluster that this replica started, if there is none.
     ///
     /// # Errors
     /// If the outcome is unknown, or the data key cannot be used.
-    pub(crate) async fn found(&self, local: &Local) -> Result<(), Error> {
+    pub(crate) async fn create_ca(&self, local: &Local) -> Result<(), Error> {
         let state = local.views.state();
-        if state.authority.is_none() {
-            let (certificate, key) = draw().map_err(unusable)?;
+        if state.cluster_ca.is_none() {
+            let (certificate, key) = generate_ca().map_err(unusable)?;
             let key = self.seal(&state, &key)?;
             let command = Command::AddClusterCa(AddClusterCa { certificate, key });
             match propose::propose(local, command).await?.outcome {
@@ -280,7 +289,7 @@ impl BuiltIn {
     /// # Errors
     /// [`Error::Refused`] during another change; [`Error::Propose`] if no leader answers.
     pub(crate) async fn replace(&self, local: &Local, by: Option<Origin>) -> Result<(), Error> {
-        let (certificate, key) = draw().map_err(unusable)?;
+        let (certificate, key) = generate_ca().map_err(unusable)?;
         let key = self.seal(&local.views.state(), &key)?;
         let command = Command::ReplaceClusterCa(ReplaceClusterCa { certificate, key });
         let answer = propose::propose_for(local, by, command).await?;
@@ -295,7 +304,7 @@ impl BuiltIn {
 }
 
 /// The checked certificate request of a new replica.
-pub(crate) struct Asked {
+pub(crate) struct CheckedJoin {
     pub(crate) token: JoinTokenId,
     /// SHA-256 of its public key.
     pub(crate) key: [u8; 32],
@@ -303,8 +312,8 @@ pub(crate) struct Asked {
 }
 
 /// Renews this replica's certificate when it is due or the authority changes, until the replica stops.
-pub(crate) async fn keep(built_in: Arc<BuiltIn>, local: Arc<Local>) {
-    let every = (built_in.lifetime / 20).clamp(LOOK_EVERY.0, LOOK_EVERY.1);
+pub(crate) async fn run_renewal(built_in: Arc<BuiltIn>, local: Arc<Local>) {
+    let every = (built_in.lifetime / 20).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1);
     let mut applied = local.views.watch();
     let mut problem = None;
     loop {
@@ -320,13 +329,13 @@ pub(crate) async fn keep(built_in: Arc<BuiltIn>, local: Arc<Local>) {
             }
         }
         let is_other = |applied: &Applied| {
-            let now = applied.state.authority.as_ref().map(Arc::as_ptr);
-            now != state.authority.as_ref().map(Arc::as_ptr)
+            let now = applied.state.cluster_ca.as_ref().map(Arc::as_ptr);
+            now != state.cluster_ca.as_ref().map(Arc::as_ptr)
         };
-        let other_authority = async { applied.wait_for(is_other).await.map(drop) };
+        let ca_changed = async { applied.wait_for(is_other).await.map(drop) };
         tokio::select! {
             () = tokio::time::sleep(every) => {}
-            changed = other_authority => if changed.is_err() {
+            changed = ca_changed => if changed.is_err() {
                 return;
             }
         }
@@ -335,11 +344,11 @@ pub(crate) async fn keep(built_in: Arc<BuiltIn>, local: Arc<Local>) {
 
 /// Does the next step of a replacement of the authority, if this replica leads and all replicas have applied
 /// the step before. Runs until the replica stops.
-pub(crate) async fn advance(local: Arc<Local>) {
+pub(crate) async fn run_ca_change(local: Arc<Local>) {
     loop {
         tokio::time::sleep(ADVANCE_EVERY).await;
         let state = local.views.state();
-        let change = state.authority.as_ref().and_then(|a| a.change.as_ref());
+        let change = state.cluster_ca.as_ref().and_then(|a| a.change.as_ref());
         let Some(change) = change.filter(|_| local.leads()) else {
             continue;
         };
@@ -359,11 +368,11 @@ pub(crate) async fn advance(local: Arc<Local>) {
 
 fn identity_of(
     certificate: CertificateDer<'static>,
-    authority: Option<&CertificateDer<'static>>,
+    ca: Option<&CertificateDer<'static>>,
     key: &KeyPair,
 ) -> Result<Arc<CertifiedKey>, Error> {
     let mut chain = vec![certificate];
-    chain.extend(authority.cloned());
+    chain.extend(ca.cloned());
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let identity = CertifiedKey::from_der(chain, key, &provider());
     Ok(Arc::new(identity.map_err(evermint_tls::Error::from)?))
