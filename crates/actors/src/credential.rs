@@ -31,7 +31,7 @@ pub(crate) struct CredentialState {
     tasks: JoinSet<()>,
 }
 
-/// The turn of the next mint at its issuer.
+/// The state of the next mint in its issuer's queue.
 enum Turn {
     /// No mint is due.
     None,

@@ -70,7 +70,7 @@ impl ClockDeadline {
     }
 }
 
-/// Seals and stores a response that cannot be read.
+/// Seals and stores an issuer's response that cannot be parsed.
 #[derive(Clone)]
 pub(crate) struct ResponseWriter {
     pub(crate) responses: Arc<Responses>,
@@ -83,7 +83,7 @@ pub(crate) struct ResponseWriter {
 }
 
 impl ResponseWriter {
-    /// Returns the place of the response, for the status.
+    /// Returns a text for the status that says where the response is.
     async fn save(self, response: Secret) -> Option<String> {
         let sealed = self.keyring.seal(&Context::journal(self.ticket), &response);
         let response = StoredResponse {

@@ -1,6 +1,6 @@
-//! Where programs may connect to through the proxy. The proxy runs beside services that trust their
-//! network position: metadata services of clouds, services on loopback, and the agent's own listeners,
-//! which give tokens away. It connects to such an address only if the configuration names the host.
+//! Decides which addresses programs may reach through the proxy. The proxy runs beside services that trust their
+//! network position: metadata services of clouds, services on loopback, and the agent's own listeners, which
+//! serve tokens. It connects to such an address only if the configuration names the host.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -27,7 +27,7 @@ const METADATA: [IpAddr; 5] = [
 
 /// Decides where the proxy connects to.
 pub(crate) struct Destinations {
-    /// Hosts, and ports if only one is meant.
+    /// Allowed hosts, each with an optional port.
     allowed: Vec<(String, Option<u16>)>,
     /// Ports of the agent's listeners on this machine.
     own: Vec<u16>,
@@ -40,7 +40,7 @@ const LOOKUP: Duration = Duration::from_secs(1);
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoConnection {
-    /// The address is not for programs.
+    /// Programs must not connect to this address.
     #[error(
         "{0} is this machine, link-local or a metadata service: allow the host with --allow-local \
          if programs may reach it"

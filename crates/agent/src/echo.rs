@@ -20,7 +20,7 @@ use crate::error_response::ErrorResponse;
 use crate::names;
 use crate::state::AgentState;
 
-/// Responses contain shorter values by chance, so these are not looked for.
+/// Responses contain shorter values by chance, so the detector ignores them.
 const LENGTH_MIN: usize = 8;
 
 /// A secret in a request, and the name of its credential.
@@ -116,7 +116,7 @@ impl EchoDetector {
         Ok(())
     }
 
-    /// Returns the bytes that the program may have after the API sent `data`.
+    /// Returns the bytes that can be passed to the program after the API sent `data`.
     ///
     /// # Errors
     /// As [`Self::find`].
@@ -146,7 +146,7 @@ impl EchoDetector {
     }
 }
 
-/// The user and password of a request as it contains them, if one of the secrets is in there.
+/// The `Basic` credentials of a request in base64, if they contain one of the secrets.
 fn basic_credentials(request: &Request<Body>, secrets: &[SentSecret]) -> Option<SentSecret> {
     let header = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
     let (_, encoded) = header.split_once(' ')?;

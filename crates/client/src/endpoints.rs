@@ -245,7 +245,7 @@ mod tests {
         assert_eq!(picked(&endpoints, 0), other);
         fail(&mut endpoints, other, 0);
         assert_ne!(picked(&endpoints, 0), other);
-        // Its time is over, but another one is well.
+        // Its backoff is over, but another endpoint is healthy.
         assert_ne!(picked(&endpoints, 60_000), other);
     }
 
@@ -296,7 +296,7 @@ mod tests {
             "an address of two URLs counts twice"
         );
         assert!(endpoints.knows(target(1)) && !endpoints.knows(target(2)));
-        // The one that served is gone, and the one that failed is still out.
+        // The endpoint that served is removed, and the failed one is still in its backoff.
         assert_eq!(picked(&endpoints, 0).address, address(4));
         endpoints.succeeded(target(2));
         assert_eq!(picked(&endpoints, 0).address, address(4));

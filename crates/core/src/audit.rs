@@ -58,8 +58,8 @@ pub struct Link {
     pub digest: AuditDigest,
 }
 
-/// The two parts of the audit trail. Each is a chain, and has its own maximum number of records: what the
-/// cluster does all the time never pushes out security events.
+/// The two parts of the audit trail. Each is a chain, and has its own maximum number of records: routine records
+/// never displace security events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trail {
     /// Changes, reads of secrets, issued sandbox tokens, refused calls and warnings.

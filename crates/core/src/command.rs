@@ -356,7 +356,7 @@ pub enum Refusal {
     FeatureLevel {
         /// The level that the command needs.
         needs: u32,
-        /// The cluster's.
+        /// The cluster's current level.
         has: u32,
     },
     /// The client has no generated secret.

@@ -1,4 +1,4 @@
-//! How records, log entries and journals become bytes: MessagePack with the names of fields.
+//! The encoding of records, log entries and journals: MessagePack with the names of fields.
 //!
 //! Fields and variants are found by their names, so a later version can add some and still read
 //! what an earlier one wrote. The rules for a change:

@@ -49,7 +49,7 @@ pub struct Variable {
     pub identity: String,
     /// 64 hex digits that identify the value in placeholders; `None` for a static value.
     pub handle: Option<String>,
-    /// Where in a request the value may stand.
+    /// The place in a request where the value is allowed.
     pub auth: Auth,
 }
 

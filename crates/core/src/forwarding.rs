@@ -11,7 +11,7 @@ use crate::command::{
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::state::State;
 
-/// Why the leader does not take a forwarded proposal.
+/// Why the leader rejects a forwarded proposal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotAdmitted {
     /// The leader proposes such commands from its own observation.
@@ -37,7 +37,7 @@ enum AllowedSender<'a> {
     Replica(ReplicaId),
     /// The replica that holds the ticket.
     TicketHolder(&'a CredentialId, TicketId),
-    /// Every member, for a caller of its API. The audit trail always names somebody.
+    /// Every member, on behalf of a caller of its API. The audit record always names an author.
     ForCaller,
     /// Every member, for itself.
     Member,

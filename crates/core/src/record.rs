@@ -62,10 +62,10 @@ impl Key {
 /// A record that cannot be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BadRecord {
-    /// A newer version wrote them.
+    /// A newer version wrote the records.
     #[error(transparent)]
     Newer(#[from] Newer),
-    /// One of them is damaged, or one is missing.
+    /// A record is damaged or missing.
     #[error("damaged record: {0}")]
     Damaged(String),
 }

@@ -96,7 +96,7 @@ impl Settings {
                 "shards" => {
                     return Err(SettingsError {
                         setting: "shards",
-                        problem: "cannot be changed: it says which shard a credential is in",
+                        problem: "cannot be changed: it determines the shard of each credential",
                     });
                 }
                 _ => {

@@ -14,10 +14,10 @@ pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 3 } else { 2 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
 
-/// Data of a later version of Evermint. Nothing is wrong with them.
+/// Data of a later version of Evermint. They are intact, but this build cannot read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the data were written by a newer version of Evermint (format {found}; this version reads up to {known}); nothing is wrong with them: start that version or a later one"
+    "the data were written by a newer version of Evermint (format {found}; this version reads up to {known}); they are intact: start that version or a later one"
 )]
 pub struct Newer {
     /// The format of the data.

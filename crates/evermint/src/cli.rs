@@ -27,7 +27,7 @@ Examples:
   evermint sandbox create agent-1 --provider vertex
   evermint sandbox bundle agent-1
 
-Exit codes: 0 done, 1 failed, 2 asked wrongly, 3 no outcome yet (--wait).\nNO_COLOR switches colours off.";
+Exit codes: 0 done, 1 failed, 2 wrong usage, 3 no outcome yet (--wait).\nNO_COLOR switches colours off.";
 
 /// Keeps short-lived provider credentials fresh: a cluster of replicas mints every token before
 /// it expires, exactly one replica each, and any replica serves it.

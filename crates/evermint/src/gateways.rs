@@ -200,7 +200,7 @@ impl Gateways {
             let gateway = gateway(url, args)?;
             if args.client_cert.is_some() && gateway.tls.is_none() {
                 return Err(usage(format!(
-                    "a client certificate is not shown to {url}: use https"
+                    "a client certificate is not sent to {url}: use https"
                 )));
             }
             if bearer.0.is_some() && !is_private(&gateway) {
@@ -379,7 +379,7 @@ fn no_gateway_error(missed: &[(&str, Status)]) -> anyhow::Error {
         untrusted |= status.message().contains("certificate");
     }
     let advice = if untrusted {
-        "name the gateways' certificate authority with --tls-ca, and the gateway as its certificate does"
+        "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate"
     } else if answered {
         "again in a moment: the cluster may be electing a leader; `evermint cluster status` lists the replicas"
     } else {
@@ -417,20 +417,18 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
             "correct the credential and run the command again; an issuer may take two minutes to know a new secret"
         }
         (_, "login-failed") => "run the command again, and log in",
-        (_, "no-refresh") => {
-            "`evermint provider refresh configure` puts a credential under a refresh"
-        }
+        (_, "no-refresh") => "`evermint provider refresh configure` adds a refresh to a credential",
         (_, "stopped") => {
             "`evermint provider refresh status` says what has to be corrected; reconfigure it then"
         }
         (_, "in-doubt") => {
-            "`evermint provider refresh status` says until when; it is settled by itself"
+            "`evermint provider refresh status` shows until when; no action is needed"
         }
         (_, "not-revocable") => {
             "configure the refresh with --revoke-url, or leave out --revoke and revoke at the issuer yourself"
         }
         (_, "grant-at-stake") => {
-            "rotate without --revoke: the old token ends by itself; `refresh delete --revoke` ends all of the grant"
+            "rotate without --revoke: the old token will expire; `refresh delete --revoke` revokes the whole grant"
         }
         (_, "outcome-unknown" | "done-elsewhere") => "check the state before you retry",
         (Code::InvalidArgument, _) => "correct the named fields; --help describes them",
@@ -439,7 +437,7 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         }
         (Code::PermissionDenied, _) => "use a token that is allowed to do this",
         (Code::Unavailable | Code::Unknown, _) | (Code::Internal, "") => {
-            "check the state before you retry: the gateway was lost in mid-call"
+            "check the state before you retry: the connection to the gateway broke during the call"
         }
         (Code::Cancelled, "") if url.starts_with("http:") => {
             "use https:// if this gateway speaks TLS; else check the state before you retry"

@@ -15,7 +15,7 @@ use crate::wire::RunningReplica;
 
 const EXAMPLES: &str = "\
 Every setting can be given in a TOML file (--config), in the environment, and as a flag; a flag
-wins over the environment, that over the file. --api-listen is `listen` under [api] in the file.
+overrides the environment, which overrides the file. --api-listen is `listen` under [api] in the file.
 
 Examples:
   evermint keygen --out kek
@@ -25,7 +25,7 @@ Examples:
   evermint serve --peers a:7444,b:7444,c:7444 --bootstrap-expect 3 --config evermint.toml
       One of three replicas; the same command on each host, for the first start and all later ones.
 
-SIGTERM or SIGINT stops it in good order; a second one stops it at once.";
+SIGTERM or SIGINT stops it gracefully; a second one stops it at once.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]

@@ -421,7 +421,7 @@ impl Settings {
         {
             return Err(advised(
                 "no key-encryption key: none of --kek-file, --kek-command and EVERMINT_KEK is given",
-                "`evermint keygen --out kek`, then `--kek-file kek`, on every replica the same",
+                "`evermint keygen --out kek`, then `--kek-file kek`, with the same key on every replica",
             ));
         }
 

@@ -280,7 +280,7 @@ pub(crate) fn no_response(credential: impl Display) -> Error {
     )
 }
 
-/// A fault of this replica. The cause belongs into its log, not into the message.
+/// A fault of this replica. The cause belongs in its log, not in the message.
 pub(crate) fn internal(message: &'static str) -> Error {
     new(Reason::Internal, message)
 }

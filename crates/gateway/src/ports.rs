@@ -23,9 +23,9 @@ use crate::metrics::Metrics;
 /// Everything that the gateway needs from other crates.
 #[derive(Clone)]
 pub struct Ports {
-    /// Writes.
+    /// Proposes commands to the log.
     pub proposer: Arc<dyn Proposer>,
-    /// Reads.
+    /// Reads the applied state.
     pub view: Arc<dyn StateView>,
     /// Encrypts and decrypts secrets.
     pub keyring: Arc<Keyring>,

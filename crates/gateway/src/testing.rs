@@ -78,7 +78,7 @@ struct Inner {
     ahead: Duration,
 }
 
-/// Whether the replica is in touch with the leader.
+/// The replica's contact with the leader.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum LeaderContact {
     Never,

@@ -238,7 +238,7 @@ impl<'a> Material<'a> {
         all.filter_map(move |(name, text)| Some((name.strip_prefix(prefix)?, text)))
     }
 
-    /// Whether there is such a piece.
+    /// Whether the item exists.
     pub fn has(&self, name: &str) -> bool {
         self.public.contains_key(name) || self.secret.contains_key(name)
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use evermint_core::time::UnixMs;
 use tokio::sync::oneshot;
 
-/// Lets one through at a time. Among those that wait, the earliest `needed_by` is first.
+/// Admits one waiter at a time: the one with the earliest `needed_by`.
 #[derive(Debug, Default)]
 pub(crate) struct UrgencyQueue(Mutex<QueueState>);
 
@@ -18,7 +18,7 @@ struct QueueState {
     arrivals: u64,
 }
 
-/// The head of the queue. Lets the next one through when it is dropped.
+/// The head of the queue. Dropping it admits the next waiter.
 #[derive(Debug)]
 pub(crate) struct QueueHead(Arc<UrgencyQueue>);
 

@@ -61,10 +61,10 @@ fn subtype(subtype: &str) -> Option<&'static str> {
             "Google's session control ended the session: authorize again, or exempt the app in the Workspace admin console (Google Cloud session control)"
         }
         "SERVICE_DISABLED" => {
-            "enable the API that the message names in the Google Cloud project; it takes a few minutes to be known"
+            "enable the API that the message names in the Google Cloud project; the change takes a few minutes to take effect"
         }
         "IAM_PERMISSION_DENIED" => {
-            "grant the role that the message names on the service account: Workload Identity User for the federated identity, or Service Account Token Creator; it takes a few minutes to be known"
+            "grant the role that the message names on the service account: Workload Identity User for the federated identity, or Service Account Token Creator; the change takes a few minutes to take effect"
         }
         _ => return None,
     };
@@ -106,7 +106,7 @@ fn phrase(description: &str) -> Option<&'static str> {
         ),
         (
             "has not been used in project",
-            "enable the API that the message names in the Google Cloud project; it takes a few minutes to be known",
+            "enable the API that the message names in the Google Cloud project; the change takes a few minutes to take effect",
         ),
         (
             "getaccesstoken' denied",

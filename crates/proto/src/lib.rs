@@ -28,7 +28,7 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/evermint.v1.debug.rs"));
     include!(concat!(env!("OUT_DIR"), "/evermint.v1.methods.rs"));
 
-    /// The server of `Bundles` whose answers take the bundle encoded, as a server keeps it.
+    /// The server of `Bundles` with responses that contain the bundle as bytes, as the cache stores it.
     pub mod encoded {
         include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.rs"));
         include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.debug.rs"));

@@ -205,7 +205,7 @@ impl Leadership {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Looks at the tickets that changed since the last call. There can be very many others.
+    /// Processes only the tickets that changed since the last call, because there can be very many.
     fn follow_tickets(&mut self, state: &State, now: MonoMs) {
         let known = std::mem::replace(&mut self.known, state.current_tickets().clone());
         for id in state.current_tickets().changed_since(&known) {

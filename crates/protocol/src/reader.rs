@@ -7,13 +7,13 @@ pub use evermint_core::bundle::{OlderBundle, SeenGeneration};
 use evermint_core::id::Position;
 use evermint_core::time::MonoMs;
 
-/// A replica whose state is at most this old answers readers that remember no position, without a question to
-/// the leader.
+/// A replica whose state is at most this old serves readers without a position by itself, and does not ask the
+/// leader.
 pub const RECENT: Duration = Duration::from_secs(1);
 
-/// A value is served to such readers when this replica has known it for this time. Then all replicas with a
-/// [`RECENT`] state know it too, so no reader gets an older value from them. The difference allows for clocks
-/// of different speed.
+/// Readers without a position get a value only after this replica has known it for this time. Then all replicas
+/// with a [`RECENT`] state know it too, so no reader gets an older value from them. The difference allows for
+/// clocks of different speed.
 pub const SETTLED: Duration = Duration::from_millis(1_200);
 
 /// The age of this replica's data and its contact with the leader. All times are boot time: the
@@ -23,15 +23,15 @@ pub struct Freshness {
     /// Time without contact after which the replica counts as disconnected.
     lost_after: Duration,
     caught_up: Option<MonoMs>,
-    /// Begin of the current uninterrupted contact, and the time of the newest question that was answered.
+    /// The start of the current uninterrupted contact, and the time of the newest heartbeat that was answered.
     contact: Option<(MonoMs, MonoMs)>,
-    /// Positions that were applied here, each with a time at which they were. The first is the newest settled
-    /// one.
+    /// Positions that were applied here, each with its time. The first is the newest one older than [`SETTLED`].
     applied: VecDeque<(MonoMs, Position)>,
 }
 
 impl Freshness {
-    /// A replica without contact so far. It counts as disconnected `lost_after` the newest contact.
+    /// A replica without contact so far. It counts as disconnected when its newest contact is older than
+    /// `lost_after`.
     pub fn new(lost_after: Duration) -> Self {
         Self {
             lost_after,
@@ -41,12 +41,12 @@ impl Freshness {
         }
     }
 
-    /// Everything that was committed at `as_of` is applied here at `now`. `as_of` is the time at which
-    /// the question to a leader with a quorum was *sent*.
+    /// Everything that was committed at `as_of` is applied here at `now`. `as_of` is the time at which the
+    /// heartbeat to a leader with a quorum was *sent*.
     pub fn caught_up(&mut self, as_of: MonoMs, now: MonoMs) {
         self.caught_up = self.caught_up.max(Some(as_of));
-        // The contact was at some time between a question and its answer. So the time from the last question to this
-        // answer contains any break.
+        // The contact was at some time between a heartbeat and its response. So any interruption lies between the
+        // previous heartbeat and this response.
         let unbroken = self.contact.filter(|(_, last)| self.is_near(*last, now));
         let (since, last) = unbroken.unwrap_or((now, as_of));
         self.contact = Some((since, last.max(as_of)));
@@ -163,7 +163,7 @@ mod tests {
                 ReadDecision::Refuse(ReadRefusal::CutOff(MINUTE * 2)),
             ),
             (
-                "never in touch",
+                "never in contact",
                 None,
                 None,
                 ReadDecision::Refuse(ReadRefusal::NeverCaughtUp),
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn a_break_begins_the_time_in_touch_anew() {
+    fn a_break_begins_the_time_in_contact_anew() {
         let mut freshness = Freshness::new(Duration::from_millis(100));
         assert_eq!(freshness.contact_duration(MonoMs(5)), Duration::ZERO);
         for (asked, answered, at, expected) in [
@@ -198,7 +198,7 @@ mod tests {
             (1_080, 1_089, 1_179, 179),
             (1_170, 1_179, 1_270, 0),
             (1_269, 1_269, 1_270, 270),
-            // An answer that is late can hide a break.
+            // A late response can hide an interruption.
             (1_300, 1_369, 1_370, 1),
             (1_390, 1_399, 1_400, 31),
         ] {

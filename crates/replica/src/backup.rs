@@ -38,13 +38,13 @@ const PART_BYTES_MAX: u32 = 64 * 1024 * 1024;
 /// Why a backup cannot be written or used.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The key-encryption key is another one, or the system has no random numbers.
+    /// The backup was made with another key-encryption key, or the system has no random numbers.
     #[error(transparent)]
     Seal(#[from] evermint_seal::Error),
-    /// Start the version that wrote it.
+    /// A newer version wrote the backup; restore it with that version.
     #[error(transparent)]
     Newer(#[from] Newer),
-    /// Use another backup.
+    /// The backup is damaged or incomplete; use another one.
     #[error("the backup is damaged or incomplete: {0}")]
     Damaged(String),
     /// The file cannot be read.

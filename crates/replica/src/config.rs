@@ -34,13 +34,13 @@ pub struct Config {
     /// Mutual TLS between replicas. Without it, everybody on the network path can read and change
     /// their messages.
     pub tls: Option<Tls>,
-    /// Times.
+    /// Intervals and timeouts of replication.
     pub timing: RaftTiming,
     /// The longest log, in bytes. When it is longer, a snapshot replaces the older half.
     pub log_bytes: u64,
     /// Memory that the store may use as a cache, in bytes.
     pub cache_bytes: u64,
-    /// The clocks.
+    /// The source of time, which tests replace.
     pub clock: Arc<dyn Clock>,
 }
 
@@ -64,11 +64,11 @@ pub struct BootstrapConfig {
 pub enum Tls {
     /// From files, read again when they change.
     Files(PeerTlsFiles),
-    /// From the cluster's own certificate authority.
+    /// From the cluster CA.
     BuiltIn(BuiltInTls),
 }
 
-/// Certificates that the cluster's own authority signs.
+/// Certificates that the cluster CA signs.
 #[derive(Clone, Debug)]
 pub struct BuiltInTls {
     /// Lifetime of a certificate, at least a second; it is renewed after half of it.
@@ -84,7 +84,7 @@ pub struct PeerTlsFiles {
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// The authority that signs the certificates of all replicas.
+    /// The CA that signs the certificates of all replicas.
     pub ca: PathBuf,
     /// The name in the peers' certificates; `None` means the host of their address.
     pub server_name: Option<String>,
@@ -108,12 +108,12 @@ pub struct RaftTiming {
     pub election_timeout_max: Duration,
     /// Interval of each replica's heartbeats to the leader.
     pub status_interval: Duration,
-    /// Time without a heartbeat after which the leader assigns a replica's shards to others.
+    /// Time without a heartbeat after which the leader assigns a replica's shards to other replicas.
     pub lost_after: Duration,
     /// How long a replica has to be caught up before it may become a voter. A voter that is silent for
     /// `lost_after` plus this time loses its vote to a standby.
     pub stable_after: Duration,
-    /// How long a proposal is repeated.
+    /// How long a proposal is retried.
     pub propose: Duration,
     /// How long sending and installing one snapshot may take.
     pub snapshot: Duration,
@@ -168,7 +168,7 @@ impl Config {
         self.bootstrap.as_ref()?.expect
     }
 
-    /// Checks that the values fit together.
+    /// Checks that the settings are consistent.
     ///
     /// # Errors
     /// [`Error::Config`] names the first invalid setting.

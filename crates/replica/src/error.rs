@@ -25,9 +25,9 @@ pub enum Error {
         if .given.is_empty() { "no KEK".to_owned() } else { format!("KEK {}", .given.join(" and ")) }
     )]
     WrongKek {
-        /// The names of those that it would need.
+        /// The names of the KEKs that this replica lacks.
         lacking: Vec<String>,
-        /// The names of those that it has.
+        /// The names of the KEKs that this replica has.
         given: Vec<String>,
     },
     /// Start the version that wrote the data, or a later one.
@@ -42,7 +42,7 @@ pub enum Error {
     /// Check the disk, the network or the permissions.
     #[error("{what}: {source}")]
     Io {
-        /// The attempt.
+        /// The operation that failed.
         what: String,
         /// The error of the system.
         source: std::io::Error,
@@ -61,7 +61,7 @@ pub enum Error {
     NoMajority {
         /// The replica that was to be removed.
         replica: ReplicaId,
-        /// The replicas that would be needed, and what is wrong with them.
+        /// The replicas that a majority would need, each with its problem.
         missing: String,
     },
     /// Keep the replica running until another one has its vote.

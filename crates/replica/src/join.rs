@@ -113,7 +113,7 @@ fn should_bootstrap(
     others.len() + 1 >= expect && !others.into_values().any(|other| goes_first(&other))
 }
 
-/// Result of a failed join.
+/// Why a join failed.
 enum JoinError {
     /// A retry may succeed.
     Transient(String),

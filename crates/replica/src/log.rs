@@ -108,7 +108,7 @@ impl LogStore {
         self.claims
     }
 
-    /// The mark of the entry at `index`, or of the purge point there.
+    /// The log id of the entry at `index`, or of the purge point there.
     fn log_id_at(&self, index: u64) -> Result<Option<StoredLogId>, StoreError> {
         if let Some(purged) = self.claims.purged
             && purged.index == index
@@ -420,7 +420,7 @@ fn parse(index: u64, bytes: Vec<u8>) -> Result<(StoredLogId, Bytes), StoreError>
     Ok((stored_id, payload))
 }
 
-/// Checks every entry, and adds it to `cache`. Returns the mark of the last one, or the purge point.
+/// Checks every entry, and adds it to `cache`. Returns the log id of the last one, or the purge point.
 fn check_entries(
     log: &Table,
     purged: Option<StoredLogId>,

@@ -45,7 +45,7 @@ pub(crate) fn is_caught_up(metrics: &Metrics, replica: u64) -> bool {
     voters.any(|id| id == replica) || is_near(metrics, replica)
 }
 
-/// Whether a replica lacks few entries, or none, according to the leader.
+/// Whether a replica's log is at most [`LAG_MAX`] entries behind, according to the leader.
 fn is_near(metrics: &Metrics, replica: u64) -> bool {
     let behind = lag(metrics).get(&ReplicaId(replica)).copied().flatten();
     replica == metrics.id || behind.is_some_and(|behind| behind <= LAG_MAX)

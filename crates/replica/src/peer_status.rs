@@ -126,7 +126,7 @@ impl PeerStatus {
         }
     }
 
-    /// The beginning of every message from this replica to another member.
+    /// The envelope of a message from this replica to the member `to`.
     pub(crate) fn envelope(&self, to: ReplicaId) -> Option<wire::Envelope> {
         Some(wire::Envelope {
             cluster: self.me.cluster.0.to_be_bytes().to_vec().into(),
@@ -329,8 +329,8 @@ pub(crate) async fn search(local: Arc<Local>, peers: Vec<String>) {
     }
 }
 
-/// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a
-/// message to that replica there.
+/// Asks which replica is at `address`. The response is not authenticated, so it is used only to send a heartbeat
+/// to that replica.
 async fn probe_address(local: &Local, address: &str) -> Result<(), String> {
     let hello = local.peers.hello(address).await?;
     let cluster = <[u8; 16]>::try_from(&hello.cluster[..]).map(u128::from_be_bytes);

@@ -1,4 +1,4 @@
-//! Connections to other replicas: one for each address and lane, kept and reused.
+//! Connections to other replicas: one for each address and traffic class, kept and reused.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};

@@ -89,7 +89,7 @@ pub(crate) async fn record(local: Arc<Local>) {
             calls: calls.clone(),
         });
         if let Err(error) = propose::propose(&local, command).await {
-            tracing::debug!(%error, "refused joins wait to be recorded");
+            tracing::debug!(%error, "cannot record refused joins yet");
             for (by, refused_calls) in calls {
                 lock(&refused.waiting).add(by, refused_calls);
             }

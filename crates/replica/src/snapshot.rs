@@ -72,7 +72,7 @@ impl Assembly {
         for record in chunk.records {
             self.bytes += record.key.len() + record.value.len();
             if self.bytes > SNAPSHOT_BYTES_MAX {
-                return Err(damaged("a snapshot that is too long"));
+                return Err(damaged("the snapshot is too long"));
             }
             self.state
                 .load(&Key::from_bytes(&record.key)?, &record.value)?;
@@ -84,11 +84,11 @@ impl Assembly {
     /// Checks the trailer, and returns the snapshot.
     pub(crate) fn finish(self, trailer: wire::SnapshotTrailer) -> Result<SnapshotData, BadRecord> {
         if self.records != trailer.records {
-            return Err(damaged("a snapshot that is incomplete"));
+            return Err(damaged("the snapshot is incomplete"));
         }
         let state = self.state;
         if state.hash() != trailer.state_hash {
-            return Err(damaged("a snapshot with another hash"));
+            return Err(damaged("the snapshot's hash does not match"));
         }
         Ok(SnapshotData(Arc::new(state)))
     }

@@ -486,7 +486,7 @@ async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earli
         ..home.config()
     })
     .await;
-    // Reads are refused until the replica is in touch with the leader.
+    // Reads are refused until the replica is in contact with the leader.
     let fit = async {
         while node.staleness().is_none() {
             tokio::task::yield_now().await;

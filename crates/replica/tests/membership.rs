@@ -71,7 +71,7 @@ async fn of_three_new_replicas_that_may_all_bootstrap_one_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_may_found_joins_a_cluster_that_is_there() {
+async fn a_replica_that_may_bootstrap_joins_a_cluster_that_is_there() {
     let cluster = cluster(1).await;
     let home = Home::new();
     let node = start(Config {

@@ -37,9 +37,9 @@ pub struct ConnectionLimits {
     pub pending: usize,
     /// Pending connections of one address at the same time.
     pub pending_per_address: usize,
-    /// How long a connection may be pending.
+    /// Timeout of the TLS handshake and the HTTP/2 preface together.
     pub handshake_timeout: Duration,
-    /// How long a client may send nothing. Clients that are there answer the pings of HTTP/2.
+    /// How long a client may send nothing. Connected clients answer the pings of HTTP/2.
     pub silence: Duration,
 }
 
@@ -186,7 +186,7 @@ impl OpenConnections {
             table.close_oldest(busiest?.0);
         }
         if table.all >= limits.connections {
-            // The address with the most connections gives way to those that have fewer.
+            // A connection of the address with the most connections is closed first.
             let (busiest, count) = table.busiest(AddressConnections::len)?;
             if count <= own + 1 {
                 return None;
@@ -251,7 +251,7 @@ struct ConnectionSlot {
     connections: Arc<OpenConnections>,
     address: IpAddr,
     number: u64,
-    /// Resolves when the connection has to give way; `None` once it has ended.
+    /// Resolves when the limiter evicts the connection; `None` once it has ended.
     closed: Option<oneshot::Receiver<()>>,
 }
 
@@ -274,7 +274,7 @@ impl Drop for ConnectionSlot {
     }
 }
 
-/// A connection that ends when it is pending or silent for too long, or has to give way to another.
+/// A connection that ends when it is pending or silent for too long, or when the limiter evicts it.
 pub struct LimitedStream {
     io: TcpStream,
     /// The client's address, which can be another one than that of the connection.
@@ -289,7 +289,7 @@ pub struct LimitedStream {
 enum LimiterState {
     /// Client and server agree on keys.
     Handshake,
-    /// Bytes of HTTP/2 that have arrived.
+    /// The number of bytes of the HTTP/2 preface that have arrived.
     Preface(usize),
     Established,
 }
@@ -312,7 +312,7 @@ impl LimitedStream {
         self.state = LimiterState::Handshake;
     }
 
-    /// TLS is established; the greeting is still due.
+    /// TLS is established; the HTTP/2 preface has not arrived yet.
     pub(crate) fn end_handshake(&mut self) {
         self.state = LimiterState::Preface(0);
     }

@@ -199,7 +199,7 @@ impl World {
         }
     }
 
-    /// Waits until the replicas of `places` all run, vote, follow one leader and are in touch with it, and
+    /// Waits until the replicas of `places` all run, vote, follow one leader and are in contact with it, and
     /// every shard has an owner among the members.
     ///
     /// # Errors
@@ -211,8 +211,8 @@ impl World {
             for (place, status) in places.iter().zip(&statuses) {
                 let status = status.as_ref().ok_or(format!("{place} does not answer"))?;
                 let voters = status.replicas.iter().filter(|r| r.voter).count();
-                let in_touch = status.staleness_ms.is_some_and(|ms| ms < 3_000);
-                if status.unowned_shards > 0 || voters != (places.len() - 1) / 2 * 2 + 1 || !in_touch {
+                let in_contact = status.staleness_ms.is_some_and(|ms| ms < 3_000);
+                if status.unowned_shards > 0 || voters != (places.len() - 1) / 2 * 2 + 1 || !in_contact {
                     let members: Vec<_> = status.replicas.iter().map(|r| (r.id, r.voter)).collect();
                     return Err(format!(
                         "{place}: role {:?}, members {members:?}, {} shards without an owner, stale for {:?} ms",

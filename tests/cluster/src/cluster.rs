@@ -382,7 +382,7 @@ impl Cluster {
     }
 
     /// Waits until the expected number of replicas vote, and until every running replica follows the same
-    /// leader, is in touch with it and owns shards.
+    /// leader, is in contact with it and owns shards.
     pub async fn ready(&self, bound: Duration) {
         eventually("the cluster is ready", bound, async || {
             let mut ids = Vec::new();

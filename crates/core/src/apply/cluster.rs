@@ -74,7 +74,7 @@ impl Tx<'_> {
         Ok(Done::Replica(id))
     }
 
-    /// A ticket that is out keeps its time.
+    /// A ticket that is already granted keeps its lifetime.
     pub(super) fn change_settings(&mut self, command: &ChangeSettings) -> Outcome {
         let changes = &command.changes;
         let old = self.settings();

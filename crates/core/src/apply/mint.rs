@@ -455,8 +455,8 @@ impl Tx<'_> {
     }
 }
 
-/// Whether a failed mint gets no audit record of its own: the same failure has many already. Of those that follow,
-/// each one has a record that doubles their number.
+/// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record is written
+/// only each time their number doubles.
 fn is_repeated(refresh: &Refresh, failure: &Failure) -> bool {
     refresh.failures > FAILURES_RECORDED
         && !refresh.failures.is_power_of_two()

@@ -95,7 +95,7 @@ impl Tx<'_> {
         credential.phase = Phase::Idle;
         if let Some(ticket) = open {
             if Some(ticket.owner) == survivor {
-                // Its journal knows the outcome.
+                // The surviving replica's journal has the outcome.
                 credential.phase = Phase::InDoubt(Box::new(Doubt {
                     ticket,
                     since: at,
@@ -116,7 +116,7 @@ impl Tx<'_> {
         let stopped = may_be_spent.map(|refresh| {
             refresh.health = Health {
                 verdict: Verdict::NeedsReauthorization,
-                cause: "the cluster began again from a saved state, and this single-use refresh \
+                cause: "the cluster was restored from a saved state, and this single-use refresh \
                         token may have been used since"
                     .to_owned(),
                 remedy:

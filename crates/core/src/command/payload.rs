@@ -121,7 +121,7 @@ pub struct ConfigureRefresh {
     pub credential: CredentialId,
     pub config: RefreshConfig,
     pub material: BTreeMap<String, Sealed>,
-    /// The end of the value that is served now, if the operator gave one.
+    /// The expiry of the current value, if the operator gave one.
     pub expires_at: Option<ValueEnd>,
 }
 
@@ -479,7 +479,7 @@ pub struct NewRefresh {
     pub material: BTreeMap<String, Sealed>,
 }
 
-/// The end of a value, as an operator gives it.
+/// The expiry of a value, as an operator gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueEnd {
     Never,
@@ -487,7 +487,7 @@ pub enum ValueEnd {
 }
 
 impl ValueEnd {
-    /// `None` for a value without an end.
+    /// `None` for a value that does not expire.
     pub fn time(self) -> Option<UnixMs> {
         match self {
             Self::Never => None,

@@ -90,11 +90,11 @@ impl Profile {
         })
     }
 
-    /// The credential that calls carry if a route names none: the first one in the order of the profile
-    /// that the provider has. Keys that only sign requests are passed over.
+    /// The default credential of a route: the provider's first one, in the order of the profile. Keys that only
+    /// sign requests are skipped.
     ///
     /// # Errors
-    /// [`NoUpstream::NoCredential`] if all that the provider has are such keys.
+    /// [`NoUpstream::NoCredential`] if the provider has only such keys.
     pub fn credential_of_calls<'a>(
         &self,
         provider: &'a Provider,
@@ -108,7 +108,7 @@ impl Profile {
         let known = carried
             .iter()
             .find_map(|key| provider.credentials.iter().find(|k| k == key));
-        // A name of the operator's own stands for the first credential.
+        // A key that the operator chose counts as the profile's first credential.
         if known.is_some() || carried.is_empty() || has.any(|k| self.credential_for(k).is_none()) {
             return Ok(known);
         }

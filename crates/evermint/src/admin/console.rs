@@ -93,7 +93,7 @@ fn check(client: SocketAddr, request: &Request) -> Result<(), &'static str> {
     let header = |name| request.headers().get(name)?.to_str().ok();
     let host = header(header::HOST).unwrap_or_default();
     let name = host.parse::<Authority>();
-    // Another website can let its own name point to this address.
+    // Prevents DNS rebinding: another website can point its own name to this address.
     let is_local = name.is_ok_and(|name| is_loopback(name.host()));
     if !client.ip().to_canonical().is_loopback() || !is_local {
         return Err(
@@ -159,7 +159,7 @@ impl FromRequestParts<Console> for ConsoleUser {
             }),
             Err(status) if status.code() == Code::Unauthenticated => {
                 let page = match client.login {
-                    // The provider usually knows the user still, and sends the browser back at once.
+                    // The provider usually still has the user's session, and redirects the browser back at once.
                     Some(LocalLogin::User(_)) => openid::START,
                     Some(LocalLogin::Header(_)) | None => "/login",
                 };

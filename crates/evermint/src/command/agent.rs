@@ -26,11 +26,11 @@ use crate::settings::LogFormat;
 use crate::traces::{EXPORT, start_export};
 
 const SERVE: &str = "\
-Takes calls as OpenAI, Anthropic and Google have them, takes out whatever credentials they bear,
-puts in the live token of a route, and streams both ways. Plain and TLS share one port; a proxy for
-HTTP and CONNECT, too. The route is named by the header `x-evermint-route: NAME` or by a path that
-begins with `/route/NAME/`; without either, the first one that speaks the call's protocol takes it,
-inference.local before all others.
+Accepts calls to the APIs of OpenAI, Anthropic and Google, replaces their credentials with the live
+token of a route, and streams request and response. The same port serves plain HTTP, TLS and a
+forward proxy. The header `x-evermint-route: NAME` or the path prefix `/route/NAME/` selects the
+route. Without either, the agent uses the first route that supports the call's protocol, starting
+with inference.local.
 
 Examples:
   evermint agent serve --sandbox agent-1
@@ -38,14 +38,14 @@ Examples:
   curl http://127.0.0.1:7481/readyz
   evermint agent serve --sandbox agent-1 --sandbox-token-file token --keep-sandbox-token
 
-SIGTERM or SIGINT stops it when the calls under way have ended; a second one stops it at once.";
+SIGTERM or SIGINT stops it when the running calls have ended; a second one stops it at once.";
 
 const RUN: &str = "\
-Starts an agent on ports of its own, waits until it has the sandbox's bundle (--ready-timeout), and
-starts COMMAND with placeholders in place of secrets and with the settings that send it through the
-agent: proxies, authorities to trust, base URLs of SDKs. TERM, HUP, USR1 and USR2 are passed on, and
-so are INT, QUIT and WINCH unless a terminal gives them to COMMAND itself. Ends with the exit status
-of COMMAND, or with 128 and the number of the signal that ended it; 1 if it could not be started.
+Starts an agent on free ports, waits for the sandbox's bundle (--ready-timeout), and starts COMMAND.
+Its environment has placeholders instead of secrets, and the proxy settings, CA certificates and
+base URLs that send its calls through the agent. The agent forwards TERM, HUP, USR1 and USR2, and
+also INT, QUIT and WINCH unless a terminal sends them to COMMAND directly. The exit status is that
+of COMMAND, 128 plus the number of the signal that ended it, or 1 if it could not be started.
 
 Examples:
   evermint agent run --sandbox agent-1 -- python3 agent.py
@@ -203,7 +203,7 @@ enum EchoedTokensArg {
 /// Parses `CLOUD` or `CLOUD=PROVIDER`.
 fn metadata(text: &str) -> Result<Metadata> {
     let (cloud, provider) = match text.split_once('=') {
-        Some((_, "")) => bail!("must name a provider behind the ="),
+        Some((_, "")) => bail!("must name a provider after the ="),
         Some((cloud, provider)) => (cloud, Some(provider.to_owned())),
         None => (text, None),
     };
@@ -243,7 +243,7 @@ impl AgentServeArgs {
             local = %agent.local_address(),
             authority = %agent.certificate_file().display(),
             bundle = %agent.bundle_file().display(),
-            "agent started: let SSL_CERT_FILE be the bundle to trust it"
+            "agent started; set SSL_CERT_FILE to the CA bundle to trust it"
         );
         let (signal, grace) = (stop.wait().await, self.shutdown_grace);
         tracing::info!(signal, %grace, "stopping; a second signal stops at once");

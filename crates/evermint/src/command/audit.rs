@@ -30,10 +30,10 @@ Examples:
   evermint audit --since 1200 -o json
       The records after position 1200, oldest first.
   evermint audit --kind refused --follow
-      Refused calls, as they come.
+      Follows new records of refused calls.
   evermint audit export --out audit.jsonl
   evermint audit verify audit.jsonl
-      Without a cluster: whether the file is as it was written.";
+      Checks that the file is unchanged; needs no cluster.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES, args_conflicts_with_subcommands = true)]

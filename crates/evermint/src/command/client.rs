@@ -92,7 +92,7 @@ pub struct SecretArgs {
 }
 
 impl SecretArgs {
-    /// The answer about a client with a new secret.
+    /// Converts the answer about a client, and writes its new secret to a file if that was requested.
     fn into_view(
         self,
         client: Option<v1::Client>,

@@ -33,7 +33,7 @@ impl ErasureArgs {
         let late = |replicas| {
             advised(
                 format!("not erased yet from the log of {replicas}"),
-                "the delete itself is done; a replica that is down erases when it is back \
+                "the deletion is committed; a replica that is down purges its log when it returns \
                  (`evermint cluster status`), or is removed (`evermint cluster remove`)",
             )
         };

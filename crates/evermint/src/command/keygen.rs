@@ -17,8 +17,8 @@ Examples:
   evermint cluster init
   evermint serve --kek-file kek
 
-All replicas of a cluster need the same key. Keep a copy: without it nothing in the cluster can be
-opened again.";
+All replicas of a cluster need the same key. Keep a copy: without it, no secret in the cluster can
+be decrypted.";
 
 /// Arguments of `keygen`.
 #[derive(clap::Args, Debug)]
@@ -55,7 +55,7 @@ pub fn create(path: &Path) -> Result<Kek> {
         .map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => advised(
                 format!("{} is there already", path.display()),
-                "choose another file: a key that is lost cannot be made again",
+                "choose another file: an overwritten key cannot be recovered",
             ),
             _ => anyhow::Error::new(error).context(format!("cannot create {}", path.display())),
         })?;

@@ -13,15 +13,15 @@ use crate::exit::advised;
 const EXAMPLES: &str = "\
 Examples:
   evermint keys rotate --wait
-      A new data key; returns when every secret rests under it.
+      Creates a data key, and returns when all secrets are encrypted with it.
   evermint keys rotate-signing-key --revoke
       Somebody may have copied the key that signs sandbox tokens: every sandbox needs a new token.
   evermint keys replace-authority --wait
-      Another certificate authority for the replicas.
+      Replaces the certificate authority of the replicas.
 
-To replace the key-encryption key, make another one and start the replicas anew, one by one, with
-it as --kek-file and the one that they have as --kek-former-file. When all have it, the leader puts
-the data keys under it. `evermint keys status` says when the former one is not needed any more.";
+To replace the key-encryption key, create a new one and restart the replicas one by one, with the
+new key as --kek-file and the old key as --kek-former-file. When all replicas have the new key, the
+leader encrypts the data keys with it. `evermint keys status` shows when the old key can be removed.";
 
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
@@ -113,8 +113,8 @@ async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
         let late = |left| {
             advised(
                 format!("{left} secrets are still encrypted with older keys"),
-                "the rotation continues; `evermint keys status` says how far it is, and the leader's \
-                 log what keeps it",
+                "the rotation continues; `evermint keys status` shows its progress, and the leader's \
+                 log shows errors",
             )
         };
         wait_until_none(bound, left, late).await?;

@@ -11,7 +11,7 @@ Examples:
   evermint man --dir /usr/local/share/man/man1
       A page for each command: evermint(1), evermint-provider-create(1), …
   evermint man | man -l -
-      The first of them, without a file.";
+      Shows the first page without writing a file.";
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]

@@ -39,7 +39,7 @@ impl MintOutcome {
             Self::Minted => format!("{what} minted"),
             Self::Failed => format!("{what} could not be minted"),
             Self::InDoubt => format!("{what} is in doubt: the outcome of its mint is unknown"),
-            Self::Voided => format!("{what} was configured anew or deleted meanwhile"),
+            Self::Voided => format!("{what} was reconfigured or deleted meanwhile"),
             Self::Due => format!("{what} is due; no outcome within {bound}"),
         }
     }

@@ -26,7 +26,7 @@ Examples:
     evermint inference set --provider my-vertex --model claude-3-7-sonnet
   An API key:
     evermint provider create openai --type openai --credential OPENAI_API_KEY=@key.txt
-  Is it fresh, and since when:
+  The status of its refresh:
     evermint provider refresh-status my-vertex
   A new token now:
     evermint provider rotate my-vertex --wait
@@ -50,7 +50,7 @@ Examples:
   pass show openai | evermint provider create openai --type openai --credential OPENAI_API_KEY=-
   evermint provider create claude --type anthropic --from-existing
 
-`evermint provider profile show TYPE` lists what a type takes. `evermint provider refresh configure`
+`evermint provider profile show TYPE` lists the inputs of a type. `evermint provider refresh configure`
 has every setting of a refresh.";
 
 /// How long `provider update` waits for a token from new material.

@@ -147,7 +147,7 @@ pub(super) async fn recover(args: RecoverArgs, out: OutputFormat) -> Result<()> 
     show(&settings, &restarted, out)
 }
 
-/// Shows the new cluster, and how many credentials are not refreshed before an operator says so.
+/// Shows the new cluster, and the number of credentials whose refresh waits for an operator.
 fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result<()> {
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
     let stopped = restarted.stopped.len();
@@ -161,7 +161,7 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
         if stopped > 0 {
             let text = format!(
                 "{stopped} credentials have a single-use refresh token that may have been used since; \
-                 they wait for you: `evermint provider refresh status` lists them"
+                 their refresh is stopped: `evermint provider refresh status` lists them"
             );
             page.line(Cell::new(text, Tone::Warn));
         }

@@ -60,7 +60,7 @@ impl AuditExport for Exported {
         match tried.and_then(Result::ok) {
             Some(progress) if progress.position >= position => Ok(()),
             Some(progress) => Err(progress.problem.clone()),
-            None => Err("the target does not take them in time".to_owned()),
+            None => Err("the target does not accept them in time".to_owned()),
         }
     }
 }
@@ -107,7 +107,9 @@ impl Exporter {
         loop {
             let step = async {
                 let done = tokio::time::timeout(BOUND, self.step()).await;
-                done.unwrap_or_else(|_| bail!("{} does not take the records in time", self.target))
+                done.unwrap_or_else(|_| {
+                    bail!("{} does not accept the records in time", self.target)
+                })
             };
             let Some(step) = stop.run_until_cancelled(step).await else {
                 return;

@@ -171,10 +171,10 @@ impl KeyRotator {
 
     async fn step(&mut self) {
         if let Err(error) = self.rewrap().await {
-            tracing::warn!(%error, "the data keys are not under the new key-encryption key yet");
+            tracing::warn!(%error, "the data keys are not wrapped with the new key-encryption key yet");
         }
         if let Err(error) = self.reseal().await {
-            tracing::warn!(%error, "secrets are not under the new data key yet");
+            tracing::warn!(%error, "secrets are not encrypted with the new data key yet");
         }
     }
 
@@ -191,7 +191,11 @@ impl KeyRotator {
         let joined = state.meta.next_replica;
         let command = Command::RewrapDataKeys(RewrapDataKeys { joined, keys });
         match self.proposer.propose(command).await?.outcome {
-            Ok(_) => tracing::info!(kek, data_keys = count, "data keys are under another KEK"),
+            Ok(_) => tracing::info!(
+                kek,
+                data_keys = count,
+                "data keys are wrapped with another KEK"
+            ),
             // Another command was first, or the members changed: the next check handles it.
             Err(Refusal::KeysChanged) => {}
             Err(refusal) => return Err(refusal.into()),

@@ -290,7 +290,7 @@ fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstrea
     }
 }
 
-/// An upstream without an address.
+/// An upstream without a base URL.
 fn empty_upstream(input: &RouteInput) -> Upstream {
     Upstream {
         model: input.route.model.clone(),

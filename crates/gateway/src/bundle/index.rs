@@ -1,4 +1,4 @@
-//! Finds the cached bundles that a change or the time affects, without a look at the others.
+//! Finds the cached bundles that a change or an expiry affects, without scanning all bundles.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,7 +13,7 @@ pub struct Bounds {
     pub connections_per_peer: usize,
     /// Maximum number of concurrent calls on one connection.
     pub streams: u32,
-    /// How long TLS and the first bytes of HTTP/2 may take.
+    /// Timeout of the TLS handshake and the HTTP/2 preface together.
     pub handshake_timeout: Duration,
     /// Interval of keepalive pings.
     pub keepalive: Duration,

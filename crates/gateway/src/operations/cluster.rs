@@ -111,7 +111,7 @@ impl Operations {
         let lifetime_ms = millis(lifetime.unwrap_or(JOIN_TOKEN_LIFETIME));
         let command = Command::CreateJoinToken(CreateJoinToken { id, lifetime_ms });
         let state = self.propose(&permit, command).await?.state;
-        let gone = || error::internal("the join token is gone already");
+        let gone = || error::internal("the join token was already removed");
         let created = state.join_tokens.get(&id).ok_or_else(gone)?;
         let ca = state.cluster_ca.as_ref().ok_or_else(gone)?;
         Ok(IssuedJoinToken {

@@ -165,7 +165,7 @@ impl Operations {
             return Ok(());
         };
         if value.is_expired(self.replica.now()) {
-            let remedy = "`evermint provider update` with a new value or a later end";
+            let remedy = "`evermint provider update` with a new value or a later expiry";
             run.step(STEP, DryRunOutcome::Failed, "the value has expired", remedy);
             return Ok(());
         }

@@ -370,7 +370,7 @@ impl Operations {
             validator.problem(
                 format!("{}.value", entry("credentials", key)),
                 format_args!(
-                    "is {}, which every sandbox of the provider would get. To keep it in the cluster and serve the tokens that it mints: `{command}`. To serve it all the same: --allow-long-lived",
+                    "is {}, which every sandbox of the provider would get. To keep it in the cluster and serve the tokens that it mints: `{command}`. To serve it anyway: --allow-long-lived",
                     kind.name()
                 ),
             );

@@ -1,6 +1,6 @@
-//! Built-in certificates: each replica has a certificate of the cluster's own authority, and renews it long
-//! before its expiry. The authority's key is in the replicated state, encrypted, so every member signs its
-//! own certificate. An isolated replica, or one that was down for long, needs no help of others.
+//! Built-in certificates: each replica has a certificate of the cluster CA, and renews it long before its expiry.
+//! The CA's key is in the replicated state, encrypted, so every member signs its own certificate. An isolated
+//! replica, or one that was down for long, does not depend on other replicas for that.
 
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -40,10 +40,10 @@ const RENEW_AT: u32 = 2;
 /// Minimum and maximum interval between checks of a certificate.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
-/// Interval between checks while the authority is replaced.
+/// Interval between checks while the CA is being replaced.
 const ADVANCE_EVERY: Duration = Duration::from_secs(1);
 
-/// Certificates of the cluster's own authority.
+/// Certificates that the cluster CA signs.
 pub(crate) struct BuiltIn {
     keyring: Arc<Keyring>,
     pub(crate) lifetime: Duration,
@@ -58,7 +58,7 @@ pub(crate) struct BuiltIn {
 
 /// The certificate in use.
 struct CurrentCertificate {
-    /// The digests of all trusted authorities; the first one signed it.
+    /// The digests of all trusted CAs; the first one signed the certificate.
     trusted_cas: Vec<[u8; 32]>,
     since: SystemTime,
     ends: SystemTime,
@@ -83,7 +83,7 @@ impl BuiltIn {
         let certificate = self_signed(&join_identity.key).map_err(unusable)?;
         let placeholder = identity_of(certificate, None, &join_identity.key)?;
         let server = server_config(placeholder, ClientAuth::None)?;
-        // No authority has this digest: without its own certificate, a replica accepts no members.
+        // No CA has this digest: without its own certificate, a replica accepts no members.
         let client = client_config(Arc::new(PinnedCaVerifier::new(Some([0; 32]))), None)?;
         let ca = tls
             .join_token
@@ -107,7 +107,8 @@ impl BuiltIn {
         self.me.get().map(|me| CertificateNames::Ids(me.cluster))
     }
 
-    /// Whether the state, or the last response of the cluster, contains the data for a member's certificate.
+    /// Whether this replica can present a certificate: the state has the cluster CA, or the certificate from the
+    /// join has not expired.
     pub(crate) fn has_certificate(&self, state: &State) -> bool {
         let join_identity = lock(&self.join_identity);
         let admitted = join_identity.admitted.as_ref();
@@ -123,7 +124,7 @@ impl BuiltIn {
         request(&join_identity.key).map_err(unusable)
     }
 
-    /// Stores the cluster's response, if it is from the authority in the join token.
+    /// Stores the cluster's response, if it is from the CA in the join token.
     pub(crate) fn store_join_response(&self, answer: &wire::JoinResponse) -> Result<(), String> {
         let expected = self
             .join_token
@@ -163,7 +164,7 @@ impl BuiltIn {
         self.renew(state)
     }
 
-    /// Signs a new certificate for this replica, if there is an authority and the current one is due.
+    /// Signs a new certificate for this replica, if the cluster has a CA and the current certificate is due.
     fn renew(&self, state: &State) -> Result<(), Error> {
         let (Some(me), Some(ca)) = (self.me.get(), &state.cluster_ca) else {
             return Ok(());
@@ -183,8 +184,7 @@ impl BuiltIn {
         self.install(issued.map_err(unusable)?, &trusted_cas, &key)
     }
 
-    /// Uses a certificate for new connections in both directions. The first one of the trusted `trusted_cas`
-    /// signed it.
+    /// Uses a certificate for new connections in both directions. The first of `trusted_cas` signed it.
     fn install(&self, issued: Issued, trusted_cas: &[&[u8]], key: &KeyPair) -> Result<(), Error> {
         let mut roots = RootCertStore::empty();
         for ca in trusted_cas {
@@ -197,7 +197,7 @@ impl BuiltIn {
         let roots = Arc::new(roots);
         let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
             .build()
-            .map_err(|e| Error::Config(format!("the cluster's authority: {e}")))?;
+            .map_err(|e| Error::Config(format!("cannot use the cluster CA: {e}")))?;
         let identity = identity_of(issued.certificate, signer.as_ref(), key)?;
         // A new replica has no certificate yet when it asks to join.
         let server = server_config(identity.clone(), ClientAuth::Optional(roots))?;
@@ -264,7 +264,7 @@ impl BuiltIn {
         Ok((issued.certificate.to_vec(), ca.certificate.clone()))
     }
 
-    /// Creates the authority of the cluster that this replica started, if there is none.
+    /// Creates the CA of the cluster that this replica started, if there is none.
     ///
     /// # Errors
     /// If the outcome is unknown, or the data key cannot be used.
@@ -284,7 +284,7 @@ impl BuiltIn {
         self.renew(&local.views.state())
     }
 
-    /// Starts to replace the cluster's authority, for the caller `by`. The leader does the other steps.
+    /// Starts to replace the cluster CA, for the caller `by`. The leader does the other steps.
     ///
     /// # Errors
     /// [`Error::Refused`] during another change; [`Error::Propose`] if no leader answers.
@@ -311,7 +311,7 @@ pub(crate) struct CheckedJoin {
     request: CertificateRequest,
 }
 
-/// Renews this replica's certificate when it is due or the authority changes, until the replica stops.
+/// Renews this replica's certificate when it is due or the CA changes, until the replica stops.
 pub(crate) async fn run_renewal(built_in: Arc<BuiltIn>, local: Arc<Local>) {
     let every = (built_in.lifetime / 20).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1);
     let mut applied = local.views.watch();
@@ -342,8 +342,8 @@ pub(crate) async fn run_renewal(built_in: Arc<BuiltIn>, local: Arc<Local>) {
     }
 }
 
-/// Does the next step of a replacement of the authority, if this replica leads and all replicas have applied
-/// the step before. Runs until the replica stops.
+/// Does the next step of a replacement of the CA, if this replica leads and all replicas have applied the step
+/// before. Runs until the replica stops.
 pub(crate) async fn run_ca_change(local: Arc<Local>) {
     loop {
         tokio::time::sleep(ADVANCE_EVERY).await;
@@ -379,5 +379,7 @@ fn identity_of(
 }
 
 fn unusable(error: rcgen::Error) -> Error {
-    Error::Config(format!("certificates of the cluster's authority: {error}"))
+    Error::Config(format!(
+        "cannot create a certificate with the cluster CA: {error}"
+    ))
 }

@@ -1,4 +1,4 @@
-//! The cluster's own certificate authority, which signs the certificates of replicas.
+//! The cluster CA, which signs the certificates of replicas.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,13 +14,13 @@ use rustls::pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkc
 use super::names;
 use crate::identity::ClusterId;
 
-/// Lifetime of an authority.
+/// Lifetime of a CA certificate.
 const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
 /// Certificates are valid from this time before their creation, for replicas whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(3_600);
 
-/// Creates an authority: its certificate, and its private key.
+/// Generates a CA: its certificate, and its private key.
 pub(super) fn generate_ca() -> Result<(Vec<u8>, Secret), rcgen::Error> {
     let key = KeyPair::generate()?;
     let mut certificate = params(SystemTime::now(), CA_LIFETIME, "evermint authority");
@@ -36,7 +36,7 @@ pub(super) struct Issued {
     pub(super) ends: SystemTime,
 }
 
-/// An authority that can sign.
+/// A CA with its decrypted private key.
 pub(super) struct CaSigner(Issuer<'static, KeyPair>);
 
 impl CaSigner {
@@ -92,7 +92,7 @@ impl CertificateRequest {
     }
 }
 
-/// A request of the owner of `key`.
+/// Creates a certificate request for `key`.
 pub(super) fn request(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
     let request = CertificateParams::default().serialize_request(key)?;
     Ok(request.der().to_vec())

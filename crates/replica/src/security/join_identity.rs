@@ -31,12 +31,12 @@ pub(crate) struct JoinIdentity {
     pub(super) admitted: Option<JoinCertificate>,
 }
 
-/// The cluster's response to a join.
+/// The certificates from the cluster's response to a join.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JoinCertificate {
-    /// Its certificate in DER.
+    /// The replica's certificate in DER.
     pub(super) certificate: Vec<u8>,
-    /// The authority's certificate in DER.
+    /// The CA certificate in DER.
     #[serde(rename = "authority")]
     pub(super) ca: Vec<u8>,
     /// The certificate's expiry in Unix seconds.

@@ -11,10 +11,10 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 
-/// Verifies servers by the digest of their authority's certificate, which they have to send.
+/// Verifies servers by the digest of their CA certificate, which they have to send.
 #[derive(Debug)]
 pub(super) struct PinnedCaVerifier {
-    /// SHA-256 of the authority's certificate; `None` takes any certificate.
+    /// SHA-256 of the CA certificate; `None` accepts any certificate.
     ca_digest: Option<[u8; 32]>,
     provider: Arc<CryptoProvider>,
 }

@@ -1,10 +1,10 @@
 //! Authentication between replicas.
 //!
-//! | way | certificates | the name of a replica |
+//! | mode | certificates | the name of a replica |
 //! | --- | --- | --- |
 //! | plain text | none; for loopback | the claimed id, not verified |
 //! | files | provided by the operator, read again when they change | the host of its peer address, or one name for all |
-//! | built-in | signed by the cluster's own authority for a day; each replica signs its own | its id in its cluster |
+//! | built-in | signed by the cluster CA for a day; each replica signs its own | its id in its cluster |
 //!
 //! Every message proves that its sender holds the cluster's key-encryption key (`proof`). With TLS,
 //! the certificate of its connection also has to name the replica that the message is from.
@@ -46,7 +46,7 @@ pub(crate) enum Security {
     Plain,
     /// Certificates from files.
     Files(files::Watched),
-    /// Certificates of the cluster's own authority.
+    /// Certificates that the cluster CA signs.
     BuiltIn(Arc<BuiltIn>),
 }
 
@@ -88,7 +88,7 @@ impl Security {
         }
     }
 
-    /// The cluster's own authority, if it signs the certificates.
+    /// The built-in certificates; `None` in the other modes.
     pub(crate) fn built_in(&self) -> Option<&BuiltIn> {
         match self {
             Self::BuiltIn(built_in) => Some(built_in),
@@ -126,7 +126,7 @@ pub(crate) fn check_certificate(
     let connection = extensions.get::<TlsConnectInfo<TcpConnectInfo>>();
     let certificates = connection.and_then(TlsConnectInfo::peer_certs);
     let certificate = certificates.as_deref().and_then(|chain| chain.first());
-    let none = || Status::unauthenticated("a replica has to show its certificate");
+    let none = || Status::unauthenticated("a replica has to present its certificate");
     let certificate = certificate.ok_or_else(none)?;
     let Some(name) = name else {
         return Ok(());

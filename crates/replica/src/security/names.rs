@@ -45,7 +45,7 @@ impl CertificateNames {
     }
 }
 
-/// Returns the name of a replica in the certificates of its cluster's own authority.
+/// Returns the name of a replica in the certificates that the cluster CA signs.
 pub(crate) fn text(cluster: ClusterId, replica: ReplicaId) -> String {
     format!("replica-{replica}.{}.{DOMAIN}", InstallationId(cluster.0))
 }

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_in_touch_knows_at_once_what_was_taken_away() {
+    fn a_replica_in_contact_knows_at_once_what_was_taken_away() {
         let detached = good().ok((46_000, 46_010), detach());
         let read = |asked, staleness| {
             let tale = detached.clone();

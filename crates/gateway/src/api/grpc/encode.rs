@@ -131,7 +131,7 @@ fn provider_name(state: &State, id: ProviderId) -> String {
 
 /// Cause and remedy when a pushed value is overdue.
 const OVERDUE: [&str; 2] = [
-    "a new value is overdue: the values of this credential are pushed, and none has come",
+    "a new value is overdue: the values of this credential are pushed, and none has arrived",
     "evermint provider update NAME --credential KEY=@FILE --credential-expires-at KEY=TIME",
 ];
 

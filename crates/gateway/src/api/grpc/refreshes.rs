@@ -269,7 +269,7 @@ pub(super) fn refresh_request(
     for name in ends.keys() {
         if !request.material.contains_key(name) && !secrets.contains_key(name) {
             let field = entry("material_expires_at_ms", name);
-            fields.problem(field, "is the end of material that is not given");
+            fields.problem(field, "is the expiry of material that is not given");
         }
     }
     let ends = ends.into_iter().map(|(name, end)| (name, UnixMs(end)));
@@ -295,11 +295,11 @@ pub(super) fn refresh_request(
 /// An empty strategy leaves the choice to the profile.
 fn strategy(fields: &mut RequestValidator, text: &str) -> Option<Strategy> {
     if text == "static" {
-        let problem = "static needs no refresh: set the value, and its end, with UpdateProvider";
+        let problem = "static needs no refresh: set the value and its expiry with UpdateProvider";
         fields.problem("strategy", problem);
         return None;
     }
-    // The error of the parser repeats the text, so that a long one is refused before.
+    // The parser's error repeats the text, so a long text is refused first.
     if text.len() > limit::MAP_KEY {
         fields.text("strategy", text, limit::MAP_KEY);
         return None;
