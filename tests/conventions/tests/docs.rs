@@ -71,6 +71,47 @@ fn links_in_the_docs_lead_to_files_and_headings() {
     assert!(broken.is_empty(), "{broken:#?}");
 }
 
+/// The Markdown files and the guarantees that `text` names, without the files of other websites.
+fn references(text: &str) -> Vec<&str> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && !"._-/".contains(c));
+    let is_file = |word: &str| word.ends_with(".md") && !word.starts_with("//");
+    let is_guarantee = |word: &str| {
+        word.strip_prefix('G')
+            .is_some_and(|number| number.parse::<u8>().is_ok())
+    };
+    words
+        .map(|word| word.trim_end_matches('.'))
+        .filter(|word| is_file(word) || is_guarantee(word))
+        .map(|word| word.trim_start_matches(['.', '/']))
+        .filter(|word| *word != "md")
+        .collect()
+}
+
+/// Comments and messages name documents without a link, often by the end of their path.
+#[test]
+fn documents_and_guarantees_that_any_text_names_exist() {
+    let pages = all("md");
+    let guarantees = include_str!("../../../docs/guarantees.md");
+    let exists = |name: &str| {
+        pages.iter().any(|(page, _)| page.ends_with(name))
+            || guarantees.contains(&format!("\n### {name}: "))
+    };
+    let mut missing = Vec::new();
+    for extension in ["rs", "proto", "toml", "yaml", "html", "md"] {
+        for (file, text) in all(extension) {
+            let names = references(&text).into_iter().filter(|name| !exists(name));
+            missing.extend(names.map(|name| format!("{}: {name}", file.display())));
+        }
+    }
+    assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[test]
+fn references_are_found_in_prose() {
+    let text = "See ../docs/audit.md#export (G10), SECURITY.md. Not https://example.org/a.md, *.md or 10G.";
+    assert_eq!(references(text), ["docs/audit.md", "G10", "SECURITY.md"]);
+}
+
 /// `docs/SUMMARY.md` is the table of contents of the website.
 #[test]
 fn each_page_is_on_the_website_once() {
