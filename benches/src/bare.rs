@@ -1,4 +1,4 @@
-//! Bare servers in processes of their own: a tonic server of the service for bundles, and an axum server. They answer
+//! Bare servers in processes of their own: a tonic server of the services for bundles and providers, and an axum server. They answer
 //! with bytes that they were given, and do nothing else.
 
 use std::path::Path;
@@ -14,6 +14,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
 use evermint_proto::v1::encoded;
 use evermint_proto::v1::encoded::bundles_server::{Bundles, BundlesServer};
+use evermint_proto::v1::providers_server::{Providers, ProvidersServer};
 use futures::{Stream, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -35,7 +36,7 @@ const HTTP: &str = "http";
 /// A running server.
 pub(crate) struct Bare {
     pub(crate) url: String,
-    _process: Process,
+    pub(crate) process: Process,
 }
 
 impl Bare {
@@ -57,7 +58,7 @@ impl Bare {
         let process = Process::start(command, &dir.join("bare.log"))?;
         let bare = Self {
             url: format!("http://{address}"),
-            _process: process,
+            process,
         };
         for _ in 0..500 {
             if TcpStream::connect(&address).await.is_ok() {
@@ -101,7 +102,9 @@ pub(crate) fn serve(args: &[String]) -> anyhow::Result<()> {
             bundle: answer,
             generation: watch::Sender::new(0),
         });
-        let server = tonic::transport::Server::builder().add_service(service);
+        let server = tonic::transport::Server::builder()
+            .add_service(service)
+            .add_service(ProvidersServer::new(Echo));
         Ok(server.serve_with_incoming(incoming).await?)
     })
 }
@@ -163,5 +166,53 @@ impl Bundles for Service {
             })
         });
         Ok(Response::new(Box::pin(answers)))
+    }
+}
+
+/// Answers an update with the updated provider, as a replica does, and stores nothing.
+struct Echo;
+
+#[tonic::async_trait]
+impl Providers for Echo {
+    async fn update_provider(
+        &self,
+        request: Request<v1::UpdateProviderRequest>,
+    ) -> Result<Response<v1::UpdateProviderResponse>, Status> {
+        let provider = v1::Provider {
+            config: request.into_inner().config,
+            ..v1::Provider::default()
+        };
+        Ok(Response::new(v1::UpdateProviderResponse {
+            provider: Some(provider),
+            ..v1::UpdateProviderResponse::default()
+        }))
+    }
+
+    async fn create_provider(
+        &self,
+        _: Request<v1::CreateProviderRequest>,
+    ) -> Result<Response<v1::CreateProviderResponse>, Status> {
+        Err(Status::unimplemented("only updates are measured"))
+    }
+
+    async fn get_provider(
+        &self,
+        _: Request<v1::GetProviderRequest>,
+    ) -> Result<Response<v1::GetProviderResponse>, Status> {
+        Err(Status::unimplemented("only updates are measured"))
+    }
+
+    async fn list_providers(
+        &self,
+        _: Request<v1::ListProvidersRequest>,
+    ) -> Result<Response<v1::ListProvidersResponse>, Status> {
+        Err(Status::unimplemented("only updates are measured"))
+    }
+
+    async fn delete_provider(
+        &self,
+        _: Request<v1::DeleteProviderRequest>,
+    ) -> Result<Response<v1::DeleteProviderResponse>, Status> {
+        Err(Status::unimplemented("only updates are measured"))
     }
 }

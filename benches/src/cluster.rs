@@ -172,6 +172,14 @@ impl Cluster {
         members.collect()
     }
 
+    /// Sets the requests per minute from one replica to one issuer, for the next start of the replicas.
+    pub(crate) fn limit_issuers(&mut self, per_minute: usize) {
+        for member in &mut self.members {
+            let variable = "EVERMINT_ISSUERS_REQUESTS_PER_MINUTE";
+            member.command.env(variable, per_minute.to_string());
+        }
+    }
+
     /// The directory with the key and the data directories.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()

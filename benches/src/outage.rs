@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use anyhow::ensure;
 use axum::Router;
 use axum::routing::post;
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 
 use crate::bare::Bare;
-use crate::cluster::{Cluster, MEMBERS, free};
+use crate::cluster::{Cluster, MEMBERS, Member, free};
 use crate::credentials::{LIFETIME, PER_PROVIDER, Population, restore, start};
 use crate::measure::{ms, quantile, say};
 use crate::sandbox::read;
@@ -22,7 +23,9 @@ use crate::sandbox::read;
 const GOOD: usize = 4;
 const HANGING: usize = 5;
 const OUTAGE: Duration = Duration::from_secs(2 * 3_600);
-/// How long reads and mints are measured. Soon after that, the first replica has no expired tokens left.
+/// Longest wait for as many mints as the limits allow in two seconds.
+const FIRST_MINTS: Duration = Duration::from_secs(120);
+/// How long reads and mints are measured.
 const MEASURED: Duration = Duration::from_secs(10);
 /// Readers, and the pause after each of their reads.
 const READERS: usize = 8;
@@ -52,12 +55,29 @@ pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
         spread: LIFETIME / 5,
         token_urls: token_urls.clone(),
     };
-    let idle = cluster(&population(Duration::ZERO), rate).await?;
+    let idle = cluster(&population(Duration::ZERO), 60 * rate).await?;
     let calm = reads(&idle).await?;
     drop(idle);
-    let busy = cluster(&population(OUTAGE), rate).await?;
-    let (cpu, since) = (busy.cpu()?, Instant::now());
+    // The cluster forms almost without mints, so that the tokens are still expired when all replicas start together.
+    let mut busy = cluster(&population(OUTAGE), 1).await?;
+    busy.members.iter_mut().for_each(Member::kill);
+    busy.limit_issuers(60 * rate);
+    busy.members.iter_mut().try_for_each(Member::start)?;
+    busy.settle().await?;
+    let good = count * GOOD / token_urls.len();
+    // Each replica starts its actors first.
+    let deadline = Instant::now() + FIRST_MINTS;
+    while answers.count() < 2 * GOOD * MEMBERS * rate {
+        ensure!(Instant::now() < deadline, "the replicas do not mint");
+        sleep(PAUSE).await;
+    }
+    let (cpu, minted, since) = (busy.cpu()?, answers.count(), Instant::now());
     let during = reads(&busy).await?;
+    let mints = (answers.count() - minted) as f64 / since.elapsed().as_secs_f64();
+    ensure!(
+        answers.count() < good,
+        "all tokens were replaced before the measurement ended; use more --credentials or a lower --issuer-rate"
+    );
     let cores = (busy.cpu()? - cpu).as_secs_f64() / since.elapsed().as_secs_f64();
     say("p99 of reads      calm  after the outage  ratio");
     for (n, name) in ["evermint", "bare tonic"].into_iter().enumerate() {
@@ -69,24 +89,19 @@ pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
         ));
     }
     say(format_args!(
-        "{:.0} mints/s at the issuers that answer; their limits allow {}\n\
+        "{mints:.0} mints/s at the issuers that answer; their limits allow {}\n\
          {:.0} % of the first tenth of their mints were for the most urgent tenth of their credentials\n\
          {cores:.1} cores for three replicas",
-        answers.per_second(since),
         GOOD * MEMBERS * rate,
-        100.0
-            * answers.share_below(
-                count * GOOD / token_urls.len() / 10,
-                count / PER_PROVIDER / 10
-            ),
+        100.0 * answers.share_below(good / 10, count / PER_PROVIDER / 10),
     ));
     Ok(())
 }
 
-/// Starts three replicas, the first one with all credentials. Each sends at most `rate` requests per second to an issuer.
-pub(crate) async fn cluster(population: &Population, rate: usize) -> anyhow::Result<Cluster> {
-    let limit = format!("--issuers-requests-per-minute={}", 60 * rate);
-    let mut cluster = Cluster::new_evermint(&["--issuers-allow-loopback", &limit])?;
+/// Starts three replicas, the first one with all credentials. Each sends at most `per_minute` requests to an issuer.
+pub(crate) async fn cluster(population: &Population, per_minute: usize) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::new_evermint(&["--issuers-allow-loopback"])?;
+    cluster.limit_issuers(per_minute);
     restore(&cluster, population).await?;
     for n in 0..MEMBERS {
         start(&mut cluster, n).await?;
@@ -127,19 +142,19 @@ async fn p99(urls: Vec<String>) -> anyhow::Result<Duration> {
     Ok(quantile(&mut latencies, 0.99))
 }
 
-/// The time and the client id of each answer. The token of a lower client id expired earlier.
+/// The client id of each answer. The token of a lower client id expired earlier.
 #[derive(Clone, Default)]
-pub(crate) struct Answers(Arc<Mutex<Vec<(Instant, usize)>>>);
+pub(crate) struct Answers(Arc<Mutex<Vec<usize>>>);
 
 impl Answers {
-    fn lock(&self) -> MutexGuard<'_, Vec<(Instant, usize)>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds one, and returns their number.
     fn add(&self, client: usize) -> usize {
         let mut answers = self.lock();
-        answers.push((Instant::now(), client));
+        answers.push(client);
         answers.len()
     }
 
@@ -147,22 +162,10 @@ impl Answers {
         self.lock().len()
     }
 
-    /// Answers per second from `since` to the last one.
-    fn per_second(&self, since: Instant) -> f64 {
-        let answers = self.lock();
-        let newer = &answers[answers.partition_point(|(at, _)| *at < since)..];
-        newer.last().map_or(0.0, |(last, _)| {
-            newer.len() as f64 / (*last - since).as_secs_f64()
-        })
-    }
-
     /// The share of the `first` answers whose client id is below `limit`.
     fn share_below(&self, first: usize, limit: usize) -> f64 {
         let answers = self.lock();
-        let below = answers
-            .iter()
-            .take(first)
-            .filter(|(_, client)| *client < limit);
+        let below = answers.iter().take(first).filter(|client| **client < limit);
         below.count() as f64 / first.min(answers.len()) as f64
     }
 }

@@ -21,7 +21,7 @@ pub(crate) async fn run(count: usize, rate: usize, time: Duration) -> anyhow::Re
         spread: LIFETIME * 3 / 4,
         token_urls: vec![good_issuer(answers.clone()).await?],
     };
-    let cluster = cluster(&population, rate).await?;
+    let cluster = cluster(&population, 60 * rate).await?;
     say(format_args!(
         "\n{count} credentials with tokens of {LIFETIME:?}; the largest of three replicas"
     ));

@@ -1,8 +1,12 @@
-//! Replicated durable writes per second, beside etcd.
+//! Replicated durable writes per second, beside etcd, and beside a bare tonic server that stores nothing.
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, VALUE_BYTES};
+use bytes::Bytes;
+use tonic::transport::Channel;
+
+use crate::bare::Bare;
+use crate::cluster::{Cluster, MEMBERS, System, VALUE_BYTES};
 use crate::measure::{Sample, closed_loop, median, ms, say};
 
 /// Numbers of clients.
@@ -22,14 +26,22 @@ pub(crate) async fn run(
         "\nWrites of {VALUE_BYTES} bytes to three members, acknowledged when a majority has synced them"
     ));
     say(
-        "clients  evermint/s      p50      p99  CPU/write    etcd/s      p50      p99  CPU/write  ratio",
+        "clients  evermint/s      p50      p99  CPU/write    etcd/s      p50      p99  CPU/write  ratio  bare tonic/s  CPU/write  bare/etcd",
     );
+    let bare = Bare::start(&Bytes::new(), evermint.dir()).await?;
+    let bare_urls = vec![bare.url.clone(); MEMBERS];
+    let of_cluster = async |cluster: &Cluster, clients| {
+        let cpu = || cluster.cpu();
+        writes(cluster.system, &cluster.urls(), cpu, clients, step).await
+    };
     for clients in CLIENTS {
-        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        let (mut ours, mut theirs, mut limit) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..rounds {
-            ours.push(writes(evermint, clients, step).await?);
+            ours.push(of_cluster(evermint, clients).await?);
             if let Some(etcd) = etcd {
-                theirs.push(writes(etcd, clients, step).await?);
+                theirs.push(of_cluster(etcd, clients).await?);
+                let cpu = || bare.process.cpu();
+                limit.push(writes(System::Evermint, &bare_urls, cpu, clients, step).await?);
             }
         }
         let ours = middle(ours);
@@ -40,7 +52,14 @@ pub(crate) async fn run(
         }
         let theirs = middle(theirs);
         let ratio = ours.0.per_second / theirs.0.per_second;
-        say(format_args!("{row}  {}  {ratio:>5.2}", columns(theirs)));
+        let (limit, cpu) = middle(limit);
+        say(format_args!(
+            "{row}  {}  {ratio:>5.2}  {:>12.0}  {:>9}  {:>9.2}",
+            columns(theirs),
+            limit.per_second,
+            ms(cpu),
+            limit.per_second / theirs.0.per_second
+        ));
     }
     Ok(())
 }
@@ -58,15 +77,26 @@ fn middle(costs: Vec<Cost>) -> Cost {
 }
 
 /// Each client writes its own value again and again.
-async fn writes(cluster: &Cluster, clients: usize, step: Duration) -> anyhow::Result<Cost> {
+async fn writes(
+    system: System,
+    urls: &[String],
+    cpu: impl Fn() -> anyhow::Result<Duration>,
+    clients: usize,
+    step: Duration,
+) -> anyhow::Result<Cost> {
     let mut channels = Vec::new();
     for _ in 0..CONNECTIONS {
-        for member in &cluster.members {
-            channels.push(member.connect().await?);
+        for url in urls {
+            channels.push(
+                Channel::from_shared(url.clone())?
+                    .tcp_nodelay(true)
+                    .connect()
+                    .await?,
+            );
         }
     }
     let workers = (0..clients).map(|n| (channels[n % channels.len()].clone(), n, 0));
-    let (before, system) = (cluster.cpu()?, cluster.system);
+    let before = cpu()?;
     let sample = closed_loop(
         workers.collect(),
         step,
@@ -77,6 +107,6 @@ async fn writes(cluster: &Cluster, clients: usize, step: Duration) -> anyhow::Re
     )
     .await?;
     let writes = sample.per_second * step.as_secs_f64();
-    let cpu = (cluster.cpu()? - before).div_f64(writes.max(1.0));
+    let cpu = (cpu()? - before).div_f64(writes.max(1.0));
     Ok((sample, cpu))
 }
