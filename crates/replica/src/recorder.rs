@@ -20,8 +20,9 @@ use crate::machine::{SUMMARY_KEY, encode_summary};
 use crate::raft::StoredMembership;
 use crate::view::Views;
 
-/// Minimum time between two writes. The ticket and the result of a fast mint usually share a write.
-const WRITE_EVERY: Duration = Duration::from_millis(250);
+/// Minimum time between two writes. A record that changes several times in this time is written once. Appends to the
+/// log wait while sled applies a write, so a longer time would delay them.
+const WRITE_EVERY: Duration = Duration::from_secs(1);
 
 /// The records are also written when the index of the newest entry is a multiple of this: replicas can compare only
 /// digests of the same state.

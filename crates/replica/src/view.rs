@@ -132,12 +132,7 @@ struct Reader {
 impl Reader {
     async fn next(&mut self) -> Option<Change> {
         let mut merged = match self.changes.recv().await {
-            Ok(change) => {
-                let (state, touched) = (change.state.clone(), Touched::Keys(Vec::new()));
-                let mut merged = Change { state, touched };
-                merge(&mut merged, change);
-                merged
-            }
+            Ok(change) => change,
             Err(broadcast::error::RecvError::Lagged(_)) => self.start_over(),
             Err(broadcast::error::RecvError::Closed) => return None,
         };

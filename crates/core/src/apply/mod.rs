@@ -4,7 +4,7 @@
 //! clamped so that it never runs back. It returns the keys of the records that it wrote or
 //! removed; they tell the store what to persist and the readers what to look at again.
 //!
-//! Each family of commands has a file: `admission`, `audit`, `client`, `cluster`, `keys`, `platform`,
+//! Each family of commands has a file: `admission`, `audit`, `client`, `cluster`, `keys`,
 //! `provider`, `profile`, `refresh`, `route`, `sandbox`, `mint`, the mint protocol, and
 //! `revocation`. `restart` begins a cluster again from a saved state.
 
