@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::id::{CredentialId, ShardId};
+use evermint_core::id::ShardId;
 use evermint_core::placement::shard_of;
 use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
@@ -28,8 +28,8 @@ pub(crate) struct PlacementActor;
 pub(crate) enum PlacementMsg {
     /// Entries were applied.
     Changed(Change),
-    /// The cluster clock is ahead of the timers.
-    ClockAhead,
+    /// Compare the cluster clock with the timers.
+    CheckClock,
     /// Answer when all running mints have finished.
     Drain(oneshot::Sender<()>),
 }
@@ -39,6 +39,8 @@ pub(crate) struct PlacementState {
     shards: BTreeMap<ShardId, ActorRef<ShardMsg>>,
     names: HashMap<ActorId, ShardId>,
     drained: Vec<oneshot::Sender<()>>,
+    /// The lowest [`clock_offset`] since all timers were set.
+    timer_offset: i128,
     _feed: AbortOnDropHandle<()>,
     _clock: AbortOnDropHandle<()>,
 }
@@ -69,8 +71,9 @@ impl Actor for PlacementActor {
             state: app.view.state(),
             touched: Touched::Everything,
         }))?;
-        let clock = tokio::spawn(watch_clock(myself, Arc::clone(&app)));
+        let clock = myself.send_interval(CLOCK_INTERVAL, || PlacementMsg::CheckClock);
         Ok(PlacementState {
+            timer_offset: clock_offset(&app),
             app,
             shards: BTreeMap::new(),
             names: HashMap::new(),
@@ -88,7 +91,7 @@ impl Actor for PlacementActor {
     ) -> Result<(), ActorProcessingErr> {
         match message {
             PlacementMsg::Changed(change) => state.changed(&myself, change).await?,
-            PlacementMsg::ClockAhead => state.notify_shards(),
+            PlacementMsg::CheckClock => state.check_clock(),
             PlacementMsg::Drain(done) => {
                 state.drained.push(done);
                 state.notify_shards();
@@ -124,25 +127,10 @@ impl Actor for PlacementActor {
     }
 }
 
-/// Reports when the cluster clock jumps ahead, such as after the machine was suspended: credentials can be due before
-/// their timers end.
-async fn watch_clock(placement: ActorRef<PlacementMsg>, app: Arc<AppState>) {
-    let ahead = || {
-        let now = app.now();
-        i128::from(now.cluster.0) - i128::from(now.clocks.mono.0)
-    };
-    let mut known = ahead();
-    loop {
-        tokio::time::sleep(CLOCK_INTERVAL).await;
-        let ahead = ahead();
-        if ahead - known > i128::from(millis(CLOCK_AHEAD_MAX)) {
-            known = ahead;
-            if placement.cast(PlacementMsg::ClockAhead).is_err() {
-                return;
-            }
-        }
-        known = known.min(ahead);
-    }
+/// How far the cluster clock is ahead of the monotonic clock, which timers use, in milliseconds.
+fn clock_offset(app: &AppState) -> i128 {
+    let now = app.now();
+    i128::from(now.cluster.0) - i128::from(now.clocks.mono.0)
 }
 
 impl PlacementState {
@@ -219,21 +207,34 @@ impl PlacementState {
     }
 
     fn check_everything(&self, state: &State, wanted: impl Fn(ShardId) -> bool) {
-        let mut by_shard: BTreeMap<ShardId, Vec<CredentialId>> = BTreeMap::new();
+        let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
         for credential in state.credentials.values().filter(|c| wanted(c.shard)) {
-            by_shard
-                .entry(credential.shard)
-                .or_default()
-                .push(credential.id.clone());
+            let credentials = by_shard.entry(credential.shard).or_default();
+            credentials.push((credential.needed_by(), &credential.id));
         }
-        for (shard, ids) in by_shard {
+        for (shard, mut credentials) in by_shard {
             if let Some(shard) = self.shards.get(&shard) {
+                // Thousands of actors take seconds to start, so the most urgent ones start first.
+                credentials.sort_unstable();
+                let ids = credentials.into_iter().map(|(_, id)| id.clone()).collect();
                 drop(shard.cast(ShardMsg::Check(ids)));
             }
         }
     }
 
-    fn notify_shards(&self) {
+    /// Sets the timers again if the cluster clock has jumped ahead, such as after the machine was suspended: credentials
+    /// can be due before their timers end.
+    fn check_clock(&mut self) {
+        let offset = clock_offset(&self.app);
+        self.timer_offset = self.timer_offset.min(offset);
+        if offset - self.timer_offset > i128::from(millis(CLOCK_AHEAD_MAX)) {
+            self.notify_shards();
+        }
+    }
+
+    /// Makes each credential's actor read the state and set its timer.
+    fn notify_shards(&mut self) {
+        self.timer_offset = clock_offset(&self.app);
         for shard in self.shards.values() {
             drop(shard.cast(ShardMsg::CheckAll));
         }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use evermint_actors::{Config, Journal, Responses, Tree};
@@ -195,6 +195,58 @@ async fn a_token_that_ends_earlier_by_a_jump_of_the_clock_is_minted_within_secon
         "{:?}",
         jumped.elapsed()
     );
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+}
+
+/// Counts its reads. Each step of an actor reads the clock.
+struct CountingClock(Arc<TokioClock>, AtomicUsize);
+
+impl Clock for CountingClock {
+    fn read(&self) -> Clocks {
+        self.1.fetch_add(1, Ordering::Relaxed);
+        self.0.read()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_jump_of_the_clock_that_was_reported_does_not_wake_the_actors_again() {
+    let w = World::new([mints()]);
+    let ids: Vec<_> = (1..=20).map(|n| w.grant(n)).collect();
+    let clock = Arc::new(CountingClock(w.clock.clone(), AtomicUsize::new(0)));
+    let tree = w.tree_by(clock.clone()).await;
+    for id in &ids {
+        w.generation(id, 1).await;
+    }
+    w.clock.set_wall_ahead(60_000);
+    w.cluster.touch_everything();
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    clock.1.store(0, Ordering::Relaxed);
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let reads = clock.1.load(Ordering::Relaxed);
+    assert!(reads < ids.len(), "{reads} reads of the clock");
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_restart_the_most_urgent_credential_of_a_shard_is_the_first() {
+    let settings = Settings {
+        shards: 1,
+        ..Settings::default()
+    };
+    let w = World::of(settings, [mints()]);
+    let tree = w.tree().await;
+    for provider in [3, 1, 4, 2] {
+        w.generation(&w.grant(provider), 1).await;
+    }
+    assert!(tree.shutdown(Duration::from_secs(60)).await);
+    tokio::time::sleep(2 * LIFETIME).await;
+    w.minter.admit_mints(false);
+    let earlier = w.minter.queued().len();
+    let tree = w.tree().await;
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let queued = w.minter.queued().split_off(earlier);
+    assert_eq!(queued.len(), 4);
+    assert!(queued.is_sorted_by(|a, b| a < b), "{queued:?}");
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }
 

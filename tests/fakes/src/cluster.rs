@@ -141,6 +141,13 @@ impl FakeCluster {
         answer
     }
 
+    /// Reports that any record may have changed, as a replica does after a jump of the cluster clock.
+    pub fn touch_everything(&self) {
+        let (state, touched) = (self.state(), Touched::Everything);
+        // There may be no receiver.
+        let _ = self.changes.send(Change { state, touched });
+    }
+
     /// Refuses all proposals from now on, as without a leader.
     pub fn lose_leader(&self) {
         self.lock().trouble = Trouble::NoLeader;

@@ -11,6 +11,7 @@ use evermint_core::mint::{
 };
 use evermint_core::port::Minter;
 use evermint_core::secret::Secret;
+use evermint_core::time::UnixMs;
 use futures::future::BoxFuture;
 use tokio::sync::watch;
 
@@ -54,6 +55,7 @@ pub struct Revoked {
 struct Seen {
     scripts: VecDeque<Script>,
     orders: Vec<(CredentialId, TicketId, Option<String>)>,
+    queued: Vec<UnixMs>,
     refusals: VecDeque<Failure>,
     revoked: Vec<Revoked>,
     inside: BTreeMap<CredentialId, usize>,
@@ -67,6 +69,7 @@ impl FakeMinter {
             seen: Mutex::new(Seen {
                 scripts: scripts.into_iter().collect(),
                 orders: Vec::new(),
+                queued: Vec::new(),
                 refusals: VecDeque::new(),
                 revoked: Vec::new(),
                 inside: BTreeMap::new(),
@@ -79,6 +82,11 @@ impl FakeMinter {
     /// Sets whether the issuer limiter admits mints.
     pub fn admit_mints(&self, admits: bool) {
         self.admits.send_replace(admits);
+    }
+
+    /// The [`DueMint::needed_by`] of every mint that asked for admission, in order.
+    pub fn queued(&self) -> Vec<UnixMs> {
+        self.lock().queued.clone()
     }
 
     /// Every mint so far, with the refresh token that it presented.
@@ -124,7 +132,8 @@ pub const MISSING: &str = "missing";
 
 #[async_trait]
 impl Minter for FakeMinter {
-    fn admit(&self, _: DueMint<'_>) -> BoxFuture<'static, Admission> {
+    fn admit(&self, due: DueMint<'_>) -> BoxFuture<'static, Admission> {
+        self.lock().queued.push(due.needed_by);
         let mut admits = self.admits.subscribe();
         Box::pin(async move {
             // This fails only if the issuer was dropped.
