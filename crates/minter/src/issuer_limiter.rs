@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use evermint_core::time::{UnixMs, millis};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::breaker::{AdmittedAs, Breaker, BreakerRules};
 use crate::config::Config;
@@ -72,8 +72,9 @@ impl IssuerLimiters {
 /// Longest wait for a slot before [`IssuerLimiter::admit`] looks at the circuit breaker again.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// At the rate limit, mints are admitted in groups with this interval.
-const GROUP_DELAY: Duration = Duration::from_millis(50);
+/// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints that start together share
+/// messages and syncs.
+const GROUP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Limits the requests to one issuer.
 #[derive(Debug)]
@@ -111,9 +112,9 @@ impl IssuerLimiter {
     /// mint tests it, and the others wait.
     pub(crate) async fn admit(self: Arc<Self>, needed_by: UnixMs) -> IssuerPermit {
         let _turn = self.queue.wait(needed_by).await;
-        let delay = locked(&self.rate).group_delay(Instant::now());
-        if let Some(delay) = delay {
-            sleep(delay).await;
+        let group = locked(&self.rate).next_group(Instant::now());
+        if let Some(start) = group {
+            sleep_until(start).await;
         }
         loop {
             match Arc::clone(&self).enter(WAIT_MAX).await {
@@ -221,6 +222,8 @@ struct RateLimit {
     /// How far reservations may be ahead of the clock without waiting.
     burst: Duration,
     next: Option<Instant>,
+    /// The start of the first group; the same for all issuers.
+    first_group: Instant,
 }
 
 impl RateLimit {
@@ -230,12 +233,18 @@ impl RateLimit {
             interval,
             burst: Duration::from_secs(1).saturating_sub(interval),
             next: None,
+            first_group: Instant::now(),
         }
     }
 
-    /// At the limit, the time after which several slots are free. Mints that start together share messages and syncs.
-    fn group_delay(&self, now: Instant) -> Option<Duration> {
-        (self.next? > now + self.burst).then_some(GROUP_DELAY.min(self.burst))
+    /// The start of the first group in which a slot is free; `None` if a slot is free now. The group starts earlier if
+    /// a slot would otherwise be lost.
+    fn next_group(&self, now: Instant) -> Option<Instant> {
+        let next = self.next.filter(|next| *next > now + self.burst)?;
+        let free = next - self.burst - self.first_group;
+        let groups = millis(free).div_ceil(millis(GROUP_INTERVAL));
+        let start = Duration::from_millis(groups * millis(GROUP_INTERVAL));
+        Some(next.min(self.first_group + start))
     }
 
     /// Reserves the next slot and returns the time to wait for it.
@@ -310,6 +319,43 @@ mod tests {
         }
         // Ten requests at once, then ten per second.
         assert_eq!(began.elapsed().as_millis() / 100, 20);
+    }
+
+    /// The times at which an issuer admits `count` mints, in milliseconds after `began`.
+    async fn admissions(limiter: Arc<IssuerLimiter>, count: usize, began: Instant) -> Vec<u128> {
+        let mut times = Vec::new();
+        for _ in 0..count {
+            Arc::clone(&limiter).admit(UnixMs(0)).await.succeeded();
+            times.push(began.elapsed().as_millis());
+        }
+        times
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn issuers_at_their_limits_admit_mints_at_the_same_moments() {
+        let limiters = limiters(|c| c.requests_per_minute = 600);
+        let began = Instant::now();
+        let later = async {
+            sleep(Duration::from_millis(130)).await;
+            admissions(limiters.of("b"), 25, began).await
+        };
+        let (mut a, mut b) = tokio::join!(admissions(limiters.of("a"), 25, began), later);
+        a.dedup();
+        b.dedup();
+        assert_eq!(a, [0, 500, 1_000, 1_500]);
+        assert_eq!(b, [130, 500, 1_000, 1_500, 2_000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn groups_neither_lower_nor_raise_the_rate() {
+        for per_minute in [1, 50, 70, 100, 130, 600, 6_000] {
+            let limiters = limiters(|c| c.requests_per_minute = per_minute);
+            let count = 10 * per_minute as usize + 1;
+            let times = admissions(limiters.of("a"), count, Instant::now()).await;
+            // The burst is one second of requests.
+            let last = times[count - 1];
+            assert!((599_000..601_000).contains(&last), "{per_minute}: {last}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
