@@ -7,7 +7,9 @@ use std::time::Duration;
 use anyhow::ensure;
 use axum::Router;
 use axum::routing::post;
+use evermint_proto::v1::GetClusterStatusRequest;
 use evermint_proto::v1::bundles_client::BundlesClient;
+use evermint_proto::v1::cluster_client::ClusterClient;
 use futures::future::try_join_all;
 use prost::Message as _;
 use tokio::net::TcpListener;
@@ -30,6 +32,8 @@ const MEASURED: Duration = Duration::from_secs(10);
 /// Readers, and the pause after each of their reads.
 const READERS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(10);
+/// Readers without a pause on each replica, to overload the machine.
+const OVERLOAD_READERS: usize = 256;
 
 pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
     let answers = Answers::default();
@@ -95,7 +99,31 @@ pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
         GOOD * MEMBERS * rate,
         100.0 * answers.share_below(good / 10, count / PER_PROVIDER / 10),
     ));
+    overload(&busy, &answers).await
+}
+
+/// Reads have a higher priority than Raft and mints. This shows what is left for those when reads use all cores.
+async fn overload(cluster: &Cluster, answers: &Answers) -> anyhow::Result<()> {
+    let (urls, before) = (cluster.urls(), term(cluster).await?);
+    let (minted, since) = (answers.count(), Instant::now());
+    let readers = urls.iter();
+    let readers = readers.map(|url| crate::reads::reads(url, OVERLOAD_READERS, MEASURED));
+    let samples = try_join_all(readers).await?;
+    let mints = (answers.count() - minted) as f64 / since.elapsed().as_secs_f64();
+    say(format_args!(
+        "with {} readers that never pause: {:.0} reads/s, {mints:.0} mints/s, {} elections",
+        MEMBERS * OVERLOAD_READERS,
+        samples.iter().map(|sample| sample.per_second).sum::<f64>(),
+        term(cluster).await? - before,
+    ));
     Ok(())
+}
+
+/// The Raft term of the first replica.
+async fn term(cluster: &Cluster) -> anyhow::Result<u64> {
+    let mut client = ClusterClient::new(cluster.members[0].connect().await?);
+    let status = client.get_cluster_status(GetClusterStatusRequest::default());
+    Ok(status.await?.into_inner().term)
 }
 
 /// Starts three replicas, the first one with all credentials. Each sends at most `per_minute` requests to an issuer.

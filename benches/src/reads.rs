@@ -46,7 +46,7 @@ pub(crate) async fn run(
     Ok(())
 }
 
-async fn reads(url: &str, clients: usize, step: Duration) -> anyhow::Result<Sample> {
+pub(crate) async fn reads(url: &str, clients: usize, step: Duration) -> anyhow::Result<Sample> {
     let mut channels = Vec::new();
     for _ in 0..clients.min(CONNECTIONS) {
         let endpoint = Channel::from_shared(url.to_owned())?.tcp_nodelay(true);
