@@ -1,6 +1,7 @@
 //! The actor tree with an in-memory cluster and virtual time.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::backtrace::Backtrace;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -362,12 +363,17 @@ async fn a_strategy_that_panics_fails_its_own_mint_alone() {
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }
 
-/// A clock that panics once on request, and with it the actor that reads it.
+/// A clock that panics once on request, in the next credential actor that reads it.
 struct Fragile(Arc<TokioClock>, AtomicBool);
 
 impl Clock for Fragile {
     fn read(&self) -> Clocks {
-        assert!(!self.1.swap(false, Ordering::Relaxed), "a planted panic");
+        // Other actors read the clock too.
+        let callers = || Backtrace::force_capture().to_string();
+        if self.1.load(Ordering::Relaxed) && callers().contains("evermint_actors::credential::") {
+            self.1.store(false, Ordering::Relaxed);
+            panic!("a planted panic");
+        }
         self.0.read()
     }
 }
