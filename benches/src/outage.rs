@@ -102,7 +102,7 @@ pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
     overload(&busy, &answers).await
 }
 
-/// Reads have a higher priority than Raft and mints. This shows what is left for those when reads use all cores.
+/// Shows whether mints continue and the leader stays when reads use all cores.
 async fn overload(cluster: &Cluster, answers: &Answers) -> anyhow::Result<()> {
     let (urls, before) = (cluster.urls(), term(cluster).await?);
     let (minted, since) = (answers.count(), Instant::now());

@@ -59,18 +59,6 @@ static API_RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     builder.thread_name("evermint-api").enable_all().build()
 });
 
-/// Added to the nice value of all threads except the API's. Linux then gives such a thread a tenth of a core that an API
-/// thread also wants.
-const BACKGROUND_NICE: i32 = 10;
-
-/// Starts the API's threads, and lowers the priority of the calling thread. All threads that it starts afterwards inherit
-/// that priority, so reads do not wait for a core while many tokens are minted.
-pub fn prioritize_api() {
-    LazyLock::force(&API_RUNTIME);
-    // A sandbox may forbid the call. The replica also works with equal priorities.
-    let _ = rustix::process::nice(BACKGROUND_NICE);
-}
-
 /// Owns the tasks and servers of one `evermint serve` process.
 pub struct RunningReplica {
     /// The address of the API for clients.

@@ -1,12 +1,10 @@
 //! `evermint dev` as a process without a terminal, and errors that say what to do.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use evermint_ports::free_address;
-use rustix::process::{Pid, Signal, getpriority_process, kill_process};
+use rustix::process::{Pid, Signal, kill_process};
 
 fn program(name: &str) -> Command {
     let mut command = Command::new(name);
@@ -101,42 +99,6 @@ fn dev_suggests_commands_that_work_and_ends_with_a_signal() {
         assert!(dev.0.wait().expect("it ends").success(), "{events}");
         assert!(asked.elapsed() < Duration::from_secs(20), "{events}");
     }
-}
-
-#[test]
-fn only_the_threads_of_the_api_keep_the_priority_of_the_process() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let command = |line: &str| {
-        let mut command = program(env!("CARGO_BIN_EXE_evermint"));
-        command.current_dir(&dir).args(line.split(' '));
-        command
-    };
-    for line in ["keygen --out kek", "cluster init"] {
-        let output = command(line).output().expect("evermint runs");
-        assert!(output.status.success(), "{output:?}");
-    }
-    let mut serve = command("serve --kek-file kek --insecure-loopback");
-    for port in ["api", "peer", "admin"] {
-        serve.arg(format!("--{port}-listen={}", free_address()));
-    }
-    let mut serve = Running(serve.stderr(Stdio::piped()).spawn().expect("evermint runs"));
-    let mut log = BufReader::new(serve.0.stderr.take().expect("it is piped")).lines();
-    assert!(log.any(|line| line.expect("text").contains("replica started")));
-
-    let mut nice: BTreeMap<bool, BTreeSet<i32>> = BTreeMap::new();
-    for thread in std::fs::read_dir(format!("/proc/{}/task", serve.0.id())).expect("it runs") {
-        let thread = thread.expect("a thread");
-        let id = thread.file_name().to_string_lossy().parse();
-        let value = getpriority_process(Pid::from_raw(id.expect("a number")));
-        // The thread may have ended.
-        if let (Ok(name), Ok(value)) = (std::fs::read(thread.path().join("comm")), value) {
-            let is_api = name == b"evermint-api\n";
-            nice.entry(is_api).or_default().insert(value);
-        }
-    }
-    let own = getpriority_process(None).expect("a nice value");
-    assert_eq!(nice[&true], [own].into());
-    assert_eq!(nice[&false], [(own + 10).min(19)].into());
 }
 
 #[test]
