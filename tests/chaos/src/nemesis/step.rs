@@ -134,6 +134,7 @@ impl KillAt {
         let client = target.credential.client.clone();
         let fault = world.fault(self.family(), self.name(), &claim.places, client);
         gone(world, target.owner, &fault).await?;
+        drop(armed);
         let recovery = Recovery {
             replica: target.owner,
             killed_at,
@@ -190,6 +191,7 @@ impl KillAt {
             // Another replica leads now: only the owner was killed, which counts as a kill too.
             fault.bites(format!("only replica {} was killed", target.owner));
         }
+        drop((armed, leader_task));
         let recovery = Recovery {
             replica: leader,
             killed_at,
@@ -225,6 +227,7 @@ impl KillAt {
         let killed_at = Instant::now();
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         gone(world, leader, &fault).await?;
+        drop(armed);
         let recovery = Recovery {
             replica: leader,
             killed_at,
@@ -296,8 +299,8 @@ fn arm(world: &World, place: Place, point: Point, subject: &str) -> Result<Armed
 async fn acts(armed: &Armed, bound: Duration) -> bool {
     let until = Instant::now() + bound;
     while !armed.has_acted() {
-        if Instant::now() > until && armed.disarm() {
-            return false;
+        if Instant::now() > until {
+            return !armed.disarm() && armed.has_acted();
         }
         sleep(LOOK_EVERY).await;
     }
@@ -360,6 +363,8 @@ struct Recovery {
 }
 
 impl Recovery {
+    /// Restarts the replicas and releases `claim`. Drop each [`Armed`] first: the next holder of the claim may arm the same
+    /// failpoint, and a later drop would disarm it.
     async fn run(
         self,
         world: &Arc<World>,
