@@ -14,7 +14,9 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let at = seen.end();
     let broken = seen.trail.iter().flat_map(|((provider, key), mints)| {
         let whose = format!("{provider}:{key}");
-        let mut problems = overlaps(mints);
+        // Times go back when the cluster corrects its clock, so they are compared only between corrections.
+        let periods = mints.chunk_by(|earlier, later| earlier.at_ms <= later.at_ms);
+        let mut problems: Vec<String> = periods.flat_map(overlaps).collect();
         problems.extend(generations(mints));
         problems.into_iter().map(move |what| Violation {
             promise: "I1",
@@ -93,6 +95,17 @@ mod tests {
     fn two_open_tickets_are_found() {
         let tale = good().audited("p", "e", (45, 60), "failed", 0);
         tale.is_bad(check, "ticket e was granted while c was open");
+    }
+
+    #[test]
+    fn a_correction_of_the_clock_is_no_overlap_and_hides_no_later_one() {
+        let corrected = || {
+            let ahead = good().audited("p", "e", (60, 600), "abandoned", 0);
+            ahead.audited("p", "f", (100, 110), "committed", 3)
+        };
+        corrected().is_good(check);
+        let tale = corrected().audited("p", "g", (105, 120), "failed", 0);
+        tale.is_bad(check, "ticket g was granted while f was open");
     }
 
     #[test]
