@@ -3,6 +3,8 @@
 //! The audit trail has for each ticket when it was granted and when it was settled, both by the cluster
 //! clock. A ticket may be settled twice: first as in doubt, then by a late response, if no newer ticket was
 //! granted.
+//!
+//! The trail has no log position for a grant, so an overlap that spans a correction of the clock is not found.
 
 use std::collections::BTreeMap;
 
