@@ -243,7 +243,7 @@ async fn note_audit(world: &Arc<World>) -> Result<(), String> {
     let leader = world.leader().unwrap_or(0);
     let mut since = 0;
     let mut records = 0;
-    let mut first = None;
+    let mut clock_ahead_ms = 0;
     loop {
         let request = ListAuditRequest {
             since_position: since,
@@ -258,10 +258,18 @@ async fn note_audit(world: &Arc<World>) -> Result<(), String> {
         for record in &page.records {
             since = since.max(record.position);
             records += 1;
-            first.get_or_insert(record.position);
-            if let Some(AuditEvent::Mint(mint)) = &record.event {
-                let audited = audited(record.position, record.at_ms, mint);
-                world.recorder.note(Event::Audit(audited));
+            match &record.event {
+                Some(AuditEvent::Mint(mint)) => {
+                    let audited = audited(record.position, record.at_ms, clock_ahead_ms, mint);
+                    world.recorder.note(Event::Audit(audited));
+                }
+                Some(AuditEvent::Change(change)) if change.command == "correct-clock" => {
+                    let ms = change.object.strip_suffix(" ms ahead");
+                    clock_ahead_ms = ms.and_then(|ms| ms.parse().ok()).ok_or_else(|| {
+                        format!("cannot read the clock correction {:?}", change.object)
+                    })?;
+                }
+                _ => {}
             }
         }
         if !page.more {
@@ -276,7 +284,7 @@ async fn note_audit(world: &Arc<World>) -> Result<(), String> {
     Ok(())
 }
 
-fn audited(position: u64, at_ms: u64, mint: &MintEvent) -> AuditedMint {
+fn audited(position: u64, at_ms: u64, clock_ahead_ms: u64, mint: &MintEvent) -> AuditedMint {
     let end = match mint.end() {
         End::Committed => "committed",
         End::Failed => "failed",
@@ -288,6 +296,7 @@ fn audited(position: u64, at_ms: u64, mint: &MintEvent) -> AuditedMint {
     AuditedMint {
         position,
         at_ms,
+        clock_ahead_ms,
         provider: mint.provider.clone(),
         provider_id: mint.provider_id.clone(),
         key: mint.credential_key.clone(),

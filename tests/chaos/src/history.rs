@@ -523,8 +523,11 @@ pub struct Failover {
 pub struct AuditedMint {
     /// Its log position.
     pub position: u64,
-    /// Time of the record on the cluster clock.
+    /// Date of the record.
     pub at_ms: u64,
+    /// The cluster's correction of its clock at this record. A date plus the correction is a time of the cluster clock.
+    #[serde(default)]
+    pub clock_ahead_ms: u64,
     /// Name of the provider; empty if it was deleted since.
     pub provider: String,
     /// Differs between providers that had the same name.
@@ -535,7 +538,7 @@ pub struct AuditedMint {
     pub ticket: String,
     /// Raft id of the replica that minted.
     pub replica: u64,
-    /// When the ticket was granted, on the cluster clock.
+    /// Date of the ticket's grant.
     pub granted_at_ms: u64,
     /// `committed`, `failed`, `in_doubt`, `abandoned` or `voided`.
     pub end: String,

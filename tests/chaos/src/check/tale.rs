@@ -20,6 +20,7 @@ pub(super) struct Tale {
     faults: u64,
     requests: u64,
     positions: u64,
+    clock_ahead_ms: u64,
 }
 
 impl Tale {
@@ -200,6 +201,7 @@ impl Tale {
         let audited = AuditedMint {
             position: self.positions,
             at_ms: START_MS + at,
+            clock_ahead_ms: self.clock_ahead_ms,
             provider: provider.to_owned(),
             provider_id: format!("id-of-{provider}"),
             key: "K".to_owned(),
@@ -211,6 +213,12 @@ impl Tale {
             unrecorded: 0,
         };
         self.note(90_000, Event::Audit(audited))
+    }
+
+    /// Corrects the cluster clock for the following audited mints.
+    pub(super) fn clock_ahead(mut self, ms: u64) -> Self {
+        self.clock_ahead_ms = ms;
+        self
     }
 
     /// Marks the audit trail as complete.

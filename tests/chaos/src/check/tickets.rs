@@ -1,10 +1,7 @@
 //! I1 (G1, G3): a credential has at most one open ticket, and a stale result is never committed.
 //!
-//! The audit trail has for each ticket when it was granted and when it was settled, both by the cluster
-//! clock. A ticket may be settled twice: first as in doubt, then by a late response, if no newer ticket was
-//! granted.
-//!
-//! The trail has no log position for a grant, so an overlap that spans a correction of the clock is not found.
+//! The audit trail has for each ticket when it was granted and when it was settled. A ticket may be settled
+//! twice: first as in doubt, then by a late response, if no newer ticket was granted.
 
 use std::collections::BTreeMap;
 
@@ -16,9 +13,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let at = seen.end();
     let broken = seen.trail.iter().flat_map(|((provider, key), mints)| {
         let whose = format!("{provider}:{key}");
-        // Times go back when the cluster corrects its clock, so they are compared only between corrections.
-        let periods = mints.chunk_by(|earlier, later| earlier.at_ms <= later.at_ms);
-        let mut problems: Vec<String> = periods.flat_map(overlaps).collect();
+        let mut problems = overlaps(mints);
         problems.extend(generations(mints));
         problems.into_iter().map(move |what| Violation {
             promise: "I1",
@@ -34,13 +29,13 @@ fn overlaps(mints: &[&AuditedMint]) -> Vec<String> {
     // For each ticket: when it was granted, first settled and finally settled.
     let mut tickets: BTreeMap<&str, (u64, u64, u64)> = BTreeMap::new();
     for mint in mints {
-        let (_, first, last) =
-            tickets
-                .entry(&mint.ticket)
-                .or_insert((mint.granted_at_ms, mint.at_ms, mint.at_ms));
-        *first = (*first).min(mint.at_ms);
+        // Dates go back when the cluster corrects its clock. The cluster clock does not.
+        let granted = mint.granted_at_ms + mint.clock_ahead_ms;
+        let at = mint.at_ms + mint.clock_ahead_ms;
+        let (_, first, last) = tickets.entry(&mint.ticket).or_insert((granted, at, at));
+        *first = (*first).min(at);
         if mint.end == "committed" {
-            *last = (*last).max(mint.at_ms);
+            *last = (*last).max(at);
         }
     }
     let mut problems = Vec::new();
@@ -100,14 +95,15 @@ mod tests {
     }
 
     #[test]
-    fn a_correction_of_the_clock_is_no_overlap_and_hides_no_later_one() {
+    fn a_correction_of_the_clock_is_no_overlap_and_hides_none() {
         let corrected = || {
             let ahead = good().audited("p", "e", (60, 600), "abandoned", 0);
-            ahead.audited("p", "f", (100, 110), "committed", 3)
+            ahead.clock_ahead(500)
         };
-        corrected().is_good(check);
-        let tale = corrected().audited("p", "g", (105, 120), "failed", 0);
-        tale.is_bad(check, "ticket g was granted while f was open");
+        let after = corrected().audited("p", "f", (100, 110), "committed", 3);
+        after.is_good(check);
+        let during = corrected().audited("p", "f", (99, 110), "committed", 3);
+        during.is_bad(check, "ticket f was granted while e was open");
     }
 
     #[test]
