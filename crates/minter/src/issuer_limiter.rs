@@ -73,8 +73,8 @@ impl IssuerLimiters {
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
 /// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints that start together share
-/// messages and syncs.
-const GROUP_INTERVAL: Duration = Duration::from_millis(500);
+/// messages and syncs. A longer interval saves more CPU time, but its larger groups delay reads.
+const GROUP_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Limits the requests to one issuer.
 #[derive(Debug)]
@@ -333,17 +333,18 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn issuers_at_their_limits_admit_mints_at_the_same_moments() {
-        let limiters = limiters(|c| c.requests_per_minute = 600);
+        // A burst of 50 requests, then one every 20 ms.
+        let limiters = limiters(|c| c.requests_per_minute = 3_000);
         let began = Instant::now();
         let later = async {
-            sleep(Duration::from_millis(130)).await;
-            admissions(limiters.of("b"), 25, began).await
+            sleep(Duration::from_millis(30)).await;
+            admissions(limiters.of("b"), 65, began).await
         };
-        let (mut a, mut b) = tokio::join!(admissions(limiters.of("a"), 25, began), later);
+        let (mut a, mut b) = tokio::join!(admissions(limiters.of("a"), 65, began), later);
         a.dedup();
         b.dedup();
-        assert_eq!(a, [0, 500, 1_000, 1_500]);
-        assert_eq!(b, [130, 500, 1_000, 1_500, 2_000]);
+        assert_eq!(a, [0, 100, 200, 300]);
+        assert_eq!(b, [30, 100, 200, 300, 400]);
     }
 
     #[tokio::test(start_paused = true)]
