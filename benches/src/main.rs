@@ -4,6 +4,7 @@
 mod bare;
 mod calls;
 mod cluster;
+mod cores;
 mod credentials;
 mod failover;
 mod measure;
@@ -150,7 +151,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
         .await?;
     }
     if wanted(Which::Outage) {
-        outage::run(args.credentials, args.issuer_rate).await?;
+        outage::run(args.credentials, args.issuer_rate, args.rounds).await?;
     }
     Ok(())
 }

@@ -18,6 +18,7 @@ use tonic::transport::Channel;
 
 use crate::bare::Bare;
 use crate::cluster::{Cluster, MEMBERS, Member, free};
+use crate::cores::Cores;
 use crate::credentials::{LIFETIME, PER_PROVIDER, Population, restore, start};
 use crate::measure::{ms, quantile, say};
 use crate::sandbox::read;
@@ -27,15 +28,15 @@ const HANGING: usize = 5;
 const OUTAGE: Duration = Duration::from_secs(2 * 3_600);
 /// Longest wait for as many mints as the limits allow in two seconds.
 const FIRST_MINTS: Duration = Duration::from_secs(120);
-/// How long reads and mints are measured.
-const MEASURED: Duration = Duration::from_secs(10);
+/// Duration of one round.
+const MEASURED: Duration = Duration::from_secs(4);
 /// Readers, and the pause after each of their reads.
 const READERS: usize = 8;
 const PAUSE: Duration = Duration::from_millis(10);
 /// Readers without a pause on each replica, to overload the machine.
 const OVERLOAD_READERS: usize = 256;
 
-pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
+pub(crate) async fn run(count: usize, rate: usize, rounds: usize) -> anyhow::Result<()> {
     let answers = Answers::default();
     let mut token_urls = Vec::new();
     for _ in 0..GOOD {
@@ -60,7 +61,7 @@ pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
         token_urls: token_urls.clone(),
     };
     let idle = cluster(&population(Duration::ZERO), 60 * rate).await?;
-    let calm = reads(&idle).await?;
+    let calm = measure(&idle, &answers, rounds).await?;
     drop(idle);
     // The cluster forms almost without mints, so that the tokens are still expired when all replicas start together.
     let mut busy = cluster(&population(OUTAGE), 1).await?;
@@ -75,48 +76,51 @@ pub(crate) async fn run(count: usize, rate: usize) -> anyhow::Result<()> {
         ensure!(Instant::now() < deadline, "the replicas do not mint");
         sleep(PAUSE).await;
     }
-    let (cpu, minted, since) = (busy.cpu()?, answers.count(), Instant::now());
-    let during = reads(&busy).await?;
-    let mints = (answers.count() - minted) as f64 / since.elapsed().as_secs_f64();
+    let during = measure(&busy, &answers, rounds).await?;
+    let overloaded = overload(&busy, &answers).await?;
     ensure!(
         answers.count() < good,
         "all tokens were replaced before the measurement ended; use more --credentials or a lower --issuer-rate"
     );
-    let cores = (busy.cpu()? - cpu).as_secs_f64() / since.elapsed().as_secs_f64();
-    say("p99 of reads      calm  after the outage  ratio");
-    for (n, name) in ["evermint", "bare tonic"].into_iter().enumerate() {
-        let ratio = during[n].div_duration_f64(calm[n]);
+    let layouts = ["all cores shared", "one core reserved for reads"];
+    for ((layout, calm), during) in layouts.into_iter().zip(calm).zip(during) {
         say(format_args!(
-            "{name:<12}  {:>8}  {:>16}  {ratio:>5.1}",
-            ms(calm[n]),
-            ms(during[n])
+            "{layout}: {:.0} mints/s of the {} that the limits allow, {:.1} cores for three replicas\n  \
+             p99 of reads      calm  after the outage  ratio",
+            during.mints_per_second,
+            GOOD * MEMBERS * rate,
+            during.cores,
         ));
+        for (n, name) in ["evermint", "bare tonic"].into_iter().enumerate() {
+            let ratio = during.p99[n].div_duration_f64(calm.p99[n]);
+            say(format_args!(
+                "  {name:<12}  {:>8}  {:>16}  {ratio:>5.2}",
+                ms(calm.p99[n]),
+                ms(during.p99[n])
+            ));
+        }
     }
     say(format_args!(
-        "{mints:.0} mints/s at the issuers that answer; their limits allow {}\n\
-         {:.0} % of the first tenth of their mints were for the most urgent tenth of their credentials\n\
-         {cores:.1} cores for three replicas",
-        GOOD * MEMBERS * rate,
+        "{:.0} % of the first tenth of the mints were for the most urgent tenth of the credentials\n{overloaded}",
         100.0 * answers.share_below(good / 10, count / PER_PROVIDER / 10),
     ));
-    overload(&busy, &answers).await
+    Ok(())
 }
 
-/// Shows whether mints continue and the leader stays when reads use all cores.
-async fn overload(cluster: &Cluster, answers: &Answers) -> anyhow::Result<()> {
+/// Reports whether mints continue and the leader stays when reads use all cores.
+async fn overload(cluster: &Cluster, answers: &Answers) -> anyhow::Result<String> {
     let (urls, before) = (cluster.urls(), term(cluster).await?);
     let (minted, since) = (answers.count(), Instant::now());
     let readers = urls.iter();
     let readers = readers.map(|url| crate::reads::reads(url, OVERLOAD_READERS, MEASURED));
     let samples = try_join_all(readers).await?;
     let mints = (answers.count() - minted) as f64 / since.elapsed().as_secs_f64();
-    say(format_args!(
+    Ok(format!(
         "with {} readers that never pause: {:.0} reads/s, {mints:.0} mints/s, {} elections",
         MEMBERS * OVERLOAD_READERS,
         samples.iter().map(|sample| sample.per_second).sum::<f64>(),
         term(cluster).await? - before,
-    ));
-    Ok(())
+    ))
 }
 
 /// The Raft term of the first replica.
@@ -138,22 +142,59 @@ pub(crate) async fn cluster(population: &Population, per_minute: usize) -> anyho
     Ok(cluster)
 }
 
-/// The 99th percentile of the latency of reads: from the replicas, and at the same time from a bare tonic server. The
-/// bare server shows the delay that the busy machine causes.
-async fn reads(cluster: &Cluster) -> anyhow::Result<[Duration; 2]> {
+/// Reads and mints with one assignment of threads to cores.
+struct Phase {
+    /// Median over the rounds of the p99 latency of reads: from the replicas, and at the same time from a bare tonic server.
+    /// The bare server shows the delay that the busy machine causes.
+    p99: [Duration; 2],
+    mints_per_second: f64,
+    /// CPU time of the replicas, divided by the elapsed time.
+    cores: f64,
+}
+
+/// Measures with all cores shared, and then with one core reserved for reads. The second phase shows whether reads wait
+/// for anything but a core.
+async fn measure(
+    cluster: &Cluster,
+    answers: &Answers,
+    rounds: usize,
+) -> anyhow::Result<Vec<Phase>> {
     let mut client = BundlesClient::new(cluster.members[0].connect().await?);
     let bundle = client.get_bundle(read()).await?.into_inner().bundle;
     let bundle = bundle.unwrap_or_default().encode_to_vec();
     let bare = Bare::start(&bundle.into(), cluster.dir()).await?;
-    // The readers have their own threads, so that they do not wait for the issuers.
-    let measure = |urls| tokio::task::spawn_blocking(move || p99(urls));
-    let (ours, theirs) =
-        tokio::try_join!(measure(cluster.urls()), measure(vec![bare.url.clone()]))?;
-    Ok([ours?, theirs?])
+    let pin = |cores: Cores| {
+        cores.pin_server(bare.process.id())?;
+        cores.pin(std::process::id())?;
+        let mut replicas = cluster.members.iter().flat_map(|member| &member.process);
+        replicas.try_for_each(|replica| cores.pin(replica.id()))
+    };
+    let (shared, mut phases) = (Cores::shared()?, Vec::new());
+    for cores in [shared, shared.reserve_one()?] {
+        pin(cores)?;
+        let (cpu, minted, since) = (cluster.cpu()?, answers.count(), Instant::now());
+        let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+        for _ in 0..rounds {
+            // The readers have their own threads, so that they do not wait for the issuers.
+            let start = |urls| tokio::task::spawn_blocking(move || p99(urls, cores));
+            let round = tokio::try_join!(start(cluster.urls()), start(vec![bare.url.clone()]))?;
+            ours.push(round.0?);
+            theirs.push(round.1?);
+        }
+        let seconds = since.elapsed().as_secs_f64();
+        phases.push(Phase {
+            p99: [quantile(&mut ours, 0.5), quantile(&mut theirs, 0.5)],
+            mints_per_second: (answers.count() - minted) as f64 / seconds,
+            cores: (cluster.cpu()? - cpu).as_secs_f64() / seconds,
+        });
+    }
+    pin(shared)?;
+    Ok(phases)
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn p99(urls: Vec<String>) -> anyhow::Result<Duration> {
+async fn p99(urls: Vec<String>, cores: Cores) -> anyhow::Result<Duration> {
+    cores.pin_reader()?;
     let until = Instant::now() + MEASURED;
     let readers = urls.into_iter().cycle().take(READERS).map(async |url| {
         let channel = Channel::from_shared(url)?.connect().await?;
