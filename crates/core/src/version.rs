@@ -9,10 +9,13 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 3 } else { 2 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 4 } else { 3 };
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
+
+/// The level of the commands and stored fields that release 8c0609e cannot read.
+pub const LEVEL_3: u32 = 3;
 
 /// Data of a later version of Evermint. They are intact, but this build cannot read them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
