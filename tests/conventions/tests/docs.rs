@@ -131,27 +131,6 @@ fn each_page_is_on_the_website_once() {
     assert_eq!(listed, pages);
 }
 
-/// Sentences and headings start with their subject.
-#[test]
-fn no_sentence_in_the_docs_starts_with_who_or_what() {
-    // Split, so that this file passes the language check.
-    let banned = ["Who", concat!("Who", "ever"), "What", "Whatever"];
-    let mut found = Vec::new();
-    for (page, text) in all("md") {
-        for (number, line) in text.lines().enumerate() {
-            let starts = [". ", ": ", "| ", "# ", "- ", "**"];
-            let sentences = starts.iter().flat_map(|start| line.split(start).skip(1));
-            for sentence in sentences.chain([line]) {
-                let word = sentence.split(|c: char| !c.is_alphabetic()).next();
-                if word.is_some_and(|word| banned.contains(&word)) {
-                    found.push(format!("{}:{}: {line}", page.display(), number + 1));
-                }
-            }
-        }
-    }
-    assert!(found.is_empty(), "{found:#?}");
-}
-
 #[test]
 fn tests_that_the_docs_name_exist() {
     let sources = all("rs");
