@@ -34,6 +34,7 @@ pub(crate) struct RouteContent {
 pub(crate) struct CredentialContent {
     pub(crate) provider: String,
     pub(crate) key: String,
+    pub(crate) scopes: Vec<String>,
     pub(crate) variables: Vec<Variable>,
     pub(crate) endpoints: Vec<Binding>,
     pub(crate) slot: TokenSlot,
@@ -111,6 +112,7 @@ impl From<v1::BundleCredential> for CredentialContent {
         Self {
             provider: credential.provider,
             key: credential.key,
+            scopes: credential.scopes,
             variables: credential.variables.into_iter().map(variable).collect(),
             endpoints: endpoints.filter_map(endpoint).collect(),
             slot: slot(credential.token, credential.unavailable),

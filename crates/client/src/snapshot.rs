@@ -135,6 +135,11 @@ impl Snapshot {
         self.placeholders.child_environment()
     }
 
+    /// Like [`child_environment`](Self::child_environment), with placeholders in the shapes that SDKs test for.
+    pub fn shaped_environment(&self) -> BTreeMap<String, String> {
+        self.placeholders.shaped_environment()
+    }
+
     /// Whether any secret is bound to this host and port, with any path. If not, a proxy need not
     /// inspect the traffic.
     pub fn binds(&self, host: &str, port: u16) -> bool {
@@ -309,6 +314,11 @@ impl<'a> Credential<'a> {
     /// The credential's key: the name of an environment variable.
     pub fn key(self) -> &'a str {
         &self.content.key
+    }
+
+    /// The scopes with which its tokens are requested; empty for a static value, and from older replicas.
+    pub fn scopes(self) -> &'a [String] {
+        &self.content.scopes
     }
 
     /// The environment variables of this credential, with or without a value.

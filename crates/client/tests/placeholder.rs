@@ -226,6 +226,45 @@ fn a_value_stands_only_where_its_profile_puts_it() {
     }
 }
 
+/// The Python package `anthropic` 2.25 sends its API key in `Authorization`.
+#[test]
+fn anthropics_key_can_be_a_bearer_token() {
+    let auth = Auth::Header {
+        name: "x-api-key".to_owned(),
+        prefix: String::new(),
+    };
+    let all = first(&[Variable {
+        auth,
+        ..fixed("ANTHROPIC_API_KEY", "k", 1)
+    }]);
+    let key = format!("{PREFIX}v7_ANTHROPIC_API_KEY");
+    let resolver = all.resolver("api.example", 443, "/", Some(NOW)).unwrap();
+    let is_allowed = |name| resolver.header(name, key.as_bytes()).is_ok();
+    let headers = ["x-api-key", "authorization", "user-agent"];
+    assert_eq!(headers.map(is_allowed), [true, true, false]);
+}
+
+#[test]
+fn a_static_placeholder_can_follow_updates() {
+    let updated = install(
+        &first(&[fixed("KEY", "old", 1)]),
+        8,
+        &[fixed("KEY", "new", 2)],
+    );
+    let key = format!("{PREFIX}v7_KEY");
+    assert_eq!(header(&updated, &key), ok("old"));
+    let resolver = updated.resolver("api.example", 443, "/", Some(NOW));
+    let resolver = resolver.unwrap().with_newest_values();
+    let value = resolver.header("authorization", key.as_bytes()).unwrap();
+    assert_eq!(value.unwrap().expose(), b"new");
+    let never_issued = key.replace("v7", "v6");
+    assert!(
+        resolver
+            .header("authorization", never_issued.as_bytes())
+            .is_err()
+    );
+}
+
 /// PagerDuty, backstage/backstage#6143.
 #[test]
 fn a_value_can_be_a_parameter_of_a_header() {
@@ -396,6 +435,49 @@ fn a_proxy_looks_into_what_goes_to_a_bound_host_whatever_the_path() {
 
 fn basic(text: &str) -> String {
     format!("Basic {}", STANDARD.encode(text))
+}
+
+#[test]
+fn a_placeholder_has_the_shape_of_its_token_and_resolves_like_the_plain_form() {
+    let jwt = "eyJhbGciOiJSUzI1NiJ9.eyJzdWIiOiJzZWNyZXQifQ.c2ln";
+    // The keys have each length modulo 4.
+    let tokens = [
+        ("A", jwt, "eyJ"),
+        ("AB", jwt, "eyJ"),
+        ("ABC", jwt, "eyJ"),
+        ("ABCD", jwt, "eyJ"),
+        ("WATSONX_TOKEN", "opaque", "eyJ"),
+        ("BOT", "xoxb-1-2", "xoxb-OPEN"),
+        ("ROTATED", "xoxe.xoxb-1-2", "xoxe.xoxb-OPEN"),
+        ("OTHER", "ya29.a0.b1", PREFIX),
+    ];
+    let variables = tokens.map(|(key, value, _)| match key {
+        "BOT" => fixed(key, value, 1),
+        _ => minted(key, value, HANDLE),
+    });
+    let all = first(&variables);
+    let (shaped, plain) = (all.shaped_environment(), all.child_environment());
+    for (key, value, start) in tokens {
+        let placeholder = &shaped[key];
+        assert!(placeholder.starts_with(start), "{placeholder}");
+        assert!(plain[key].starts_with(PREFIX));
+        for text in [placeholder, &plain[key]] {
+            let bearer = header(&all, &format!("Bearer {text}"));
+            assert_eq!(bearer, Ok(format!("Bearer {value}")));
+            let login = header(&all, &basic(&format!("user:{text}")));
+            assert_eq!(login, Ok(basic(&format!("user:{value}"))));
+        }
+        let forged = placeholder.replace(HANDLE, OTHER_HANDLE);
+        assert_eq!(header(&all, &forged.replace("v7_", "v8_")), unresolved(key));
+        let elsewhere = all.resolver("other.example", 443, "/", Some(NOW)).unwrap();
+        let sent = elsewhere.header("authorization", placeholder.as_bytes());
+        assert!(matches!(sent, Err(ResolveError::WrongEndpoint { .. })));
+        if start == "eyJ" {
+            let parts: Vec<_> = placeholder.split('.').collect();
+            assert!(parts.len() == 3 && parts[2].len() % 4 != 1, "{placeholder}");
+            assert!(!placeholder.contains(jwt.split('.').nth(1).unwrap()));
+        }
+    }
 }
 
 #[test]

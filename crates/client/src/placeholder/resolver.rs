@@ -71,6 +71,8 @@ pub struct Resolver<'a> {
     placeholders: &'a Placeholders,
     destination: Destination,
     now: Option<UnixMs>,
+    /// Whether placeholders of static values follow their updates.
+    newest: bool,
     /// The secrets that were released so far, with the names of their variables.
     released: RefCell<Vec<(String, Secret)>>,
 }
@@ -98,8 +100,17 @@ impl<'a> Resolver<'a> {
             placeholders,
             destination,
             now,
+            newest: false,
             released: RefCell::default(),
         }
+    }
+
+    /// Resolves the placeholder of a static value to its newest value, not to the one for which it was issued. A
+    /// running program then keeps working when an operator replaces a key and revokes the previous one.
+    #[must_use]
+    pub fn with_newest_values(mut self) -> Self {
+        self.newest = true;
+        self
     }
 
     /// The secrets that replaced placeholders of the request, with the names of their variables.
@@ -157,7 +168,7 @@ impl<'a> Resolver<'a> {
                     return Err(ResolveError::WrongPlace { key: key.into() });
                 }
                 let now = self.now.ok_or_else(unresolved)?;
-                let secret = self.placeholders.secret(form, now);
+                let secret = self.placeholders.secret(form, now, self.newest);
                 let secret = secret.ok_or_else(unresolved)?;
                 let released = (key.to_owned(), secret.clone());
                 self.released.borrow_mut().push(released);

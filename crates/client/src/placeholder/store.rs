@@ -19,6 +19,9 @@ pub const RETAINED_MAX: usize = 8;
 /// Number of revisions remembered for one static credential.
 const ISSUED_MAX: usize = 1024;
 
+/// API keys that their vendor's SDK sends either in the header of the profile or as a bearer token.
+const ALSO_BEARER: [&str; 2] = ["ANTHROPIC_API_KEY", "AZURE_OPENAI_API_KEY"];
+
 /// One secret variable of a bundle.
 #[derive(Clone, Copy, Debug)]
 pub struct SecretVariable<'a> {
@@ -136,6 +139,17 @@ impl Placeholders {
         secret.chain(self.plain.clone()).collect()
     }
 
+    /// Like [`child_environment`](Self::child_environment), but the placeholder of a JWT is a JWT, and that of a
+    /// token whose prefix SDKs test has this prefix. Both forms resolve alike.
+    pub fn shaped_environment(&self) -> BTreeMap<String, String> {
+        let secret = self.entries.iter().map(|(key, entry)| {
+            let value = entry.values.last().map(|newest| newest.secret.expose());
+            let shaped = syntax::shaped(entry.placeholder(key), key, value.unwrap_or_default());
+            (key.to_string(), shaped)
+        });
+        secret.chain(self.plain.clone()).collect()
+    }
+
     /// Whether any secret is bound to this host and port, with any path.
     pub fn binds(&self, host: &str, port: u16) -> bool {
         let destination = Destination::new(host, port, String::new());
@@ -196,6 +210,7 @@ impl Placeholders {
                     name
                 };
                 header.eq_ignore_ascii_case(name)
+                    || header.eq_ignore_ascii_case("authorization") && ALSO_BEARER.contains(&key)
             }
             (Auth::Basic { .. }, RequestPart::Header(header)) => {
                 header.eq_ignore_ascii_case("authorization")
@@ -214,8 +229,14 @@ impl Placeholders {
         })
     }
 
-    /// The value of a secret's placeholder at `now`. The caller checks the bindings.
-    pub(super) fn secret(&self, form: Placeholder<'_>, now: UnixMs) -> Option<&Secret> {
+    /// The value of a secret's placeholder at `now`. The caller checks the bindings. With `newest`, an older
+    /// revision of a static value gets the newest value.
+    pub(super) fn secret(
+        &self,
+        form: Placeholder<'_>,
+        now: UnixMs,
+        newest: bool,
+    ) -> Option<&Secret> {
         let entry = self.entries.get(form.key()).filter(|entry| entry.live)?;
         let value = match (form, &entry.handle) {
             (Placeholder::Stable { handle, .. }, Some(own)) if handle == &**own => {
@@ -225,7 +246,7 @@ impl Placeholders {
                 if entry.issued.contains(&revision) =>
             {
                 let own = entry.values.iter().find(|v| v.revision == revision);
-                own.or(entry.values.last())?
+                own.filter(|_| !newest).or(entry.values.last())?
             }
             // A key alone, or a key with a foreign handle or revision, does not authorize.
             _ => return None,

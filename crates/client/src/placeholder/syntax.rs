@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use percent_encoding::percent_decode;
 
+use super::shape;
+
 /// Begins every placeholder except an alias.
 pub const PREFIX: &str = "openshell:resolve:env:";
 /// Separates text and key in an alias.
@@ -41,7 +43,10 @@ impl<'a> Placeholder<'a> {
         }
         let (before, key) = text.rsplit_once(ALIAS)?;
         let fits = !before.is_empty() && before.bytes().all(is_alias_char) && is_key(key);
-        fits.then_some(Self::Alias { key })
+        match Self::named(key).filter(|_| fits)? {
+            Self::Canonical { key } => Some(Self::Alias { key }),
+            issued => Some(issued),
+        }
     }
 
     /// Parses the text after the prefix. `None` if the revision is out of range.
@@ -76,6 +81,15 @@ pub(super) fn of_handle(handle: &str, key: &str) -> String {
     format!("{PREFIX}s{handle}_{key}")
 }
 
+/// `placeholder` of the variable `key`, in the shape of `value` if SDKs test for that.
+pub(super) fn shaped(placeholder: String, key: &str, value: &[u8]) -> String {
+    let alias = placeholder.replacen(PREFIX, ALIAS, 1);
+    match shape::lead(key, value, &alias) {
+        Some(lead) => lead + &alias,
+        None => placeholder,
+    }
+}
+
 /// Whether a variable may have this name: a name that looks like a revision or a handle would make
 /// placeholders ambiguous.
 pub(super) fn is_usable_name(key: &str) -> bool {
@@ -99,8 +113,16 @@ pub(super) fn has_raw_marker(bytes: &[u8]) -> bool {
 /// Start and end of the first placeholder inside other text. It extends over all characters that a
 /// key can have.
 pub(super) fn first_within(bytes: &[u8]) -> Option<(usize, usize)> {
-    let begin = find(bytes, PREFIX)?;
-    let key = begin + PREFIX.len();
+    let starts_at = |at: usize| {
+        let (before, rest) = bytes.split_at(at);
+        if rest.starts_with(PREFIX.as_bytes()) {
+            return Some((at, at + PREFIX.len()));
+        }
+        // Only a known shape tells where an alias begins.
+        rest.strip_prefix(ALIAS.as_bytes())?;
+        Some((at - shape::lead_at_end(before)?, at + ALIAS.len()))
+    };
+    let (begin, key) = (0..bytes.len()).find_map(starts_at)?;
     let len = bytes[key..].iter().take_while(|b| is_key_char(**b)).count();
     Some((begin, key + len))
 }

@@ -215,6 +215,7 @@ mod tests {
                 v1::BundleCredential {
                     provider: "idp".into(),
                     key: "TOKEN".into(),
+                    scopes: Vec::new(),
                     token: Some(token),
                     variables: vec![variable("TOKEN", &"1f".repeat(32))],
                     endpoints: vec![v1::EndpointBinding {

@@ -160,6 +160,7 @@ mod tests {
                 v1::BundleCredential {
                     provider: "idp".into(),
                     key: "TOKEN".into(),
+                    scopes: Vec::new(),
                     token: Some(token),
                     variables: vec![variable("TOKEN")],
                     endpoints: vec![v1::EndpointBinding {

@@ -254,9 +254,11 @@ fn assemble(
         let (token, unavailable) = token(&part.credential, &|key| {
             variables.iter().any(|v| v.key == key)
         });
+        let refresh = part.credential.refresh.as_ref();
         v1::BundleCredential {
             provider: part.provider.name.to_string(),
             key: part.credential.id.key.to_string(),
+            scopes: refresh.map(|r| r.config.scopes.clone()).unwrap_or_default(),
             token,
             unavailable,
             variables: variables.iter().map(encode::variable).collect(),

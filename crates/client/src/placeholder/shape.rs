@@ -1,0 +1,50 @@
+//! Placeholders in the shape of their token, for SDKs that inspect a token before they send it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+/// Header and payload of an unsigned JWT that does not expire before the year 2100:
+/// `{"alg":"none","typ":"JWT"}` and `{"sub":"placeholder","iat":0,"exp":4102444800}`.
+const JWT: &str = "eyJhbGciOiJub25lIiwidHlwIjoiSldUIn0.eyJzdWIiOiJwbGFjZWhvbGRlciIsImlhdCI6MCwiZXhwIjo0MTAyNDQ0ODAwfQ.";
+
+/// Prefixes by which SDKs tell kinds of tokens apart: Slack's, and OAuth tokens of Anthropic. They are not secret.
+const PREFIXES: [&str; 6] = [
+    "xoxe.xoxb-",
+    "xoxe.xoxp-",
+    "xoxb-",
+    "xoxp-",
+    "xapp-",
+    "sk-ant-oat01-",
+];
+
+/// Variables whose SDKs expect a JWT, also while the cluster has no value yet.
+const JWT_VARIABLES: [&str; 1] = ["WATSONX_TOKEN"];
+
+/// The text before `rest` in a placeholder for the variable `key`; `None` if no SDK tests the shape of its value.
+pub(super) fn lead(key: &str, value: &[u8], rest: &str) -> Option<String> {
+    if JWT_VARIABLES.contains(&key) || is_jwt(value) {
+        // `rest` is the signature, which libraries decode. No text in base64url has a length of 4n + 1.
+        let padding = if rest.len() % 4 == 1 { "x" } else { "" };
+        return Some(format!("{JWT}{padding}"));
+    }
+    let mut prefixes = PREFIXES.into_iter();
+    let prefix = prefixes.find(|prefix| value.starts_with(prefix.as_bytes()));
+    prefix.map(str::to_owned)
+}
+
+/// The length of the [`lead`] with which `text` ends.
+pub(super) fn lead_at_end(text: &[u8]) -> Option<usize> {
+    let unpadded = text.strip_suffix(b"x").unwrap_or(text);
+    if unpadded.ends_with(JWT.as_bytes()) {
+        return Some(JWT.len() + text.len() - unpadded.len());
+    }
+    let mut prefixes = PREFIXES.into_iter();
+    let prefix = prefixes.find(|prefix| text.ends_with(prefix.as_bytes()));
+    prefix.map(str::len)
+}
+
+fn is_jwt(value: &[u8]) -> bool {
+    let parts: Vec<_> = value.split(|byte| *byte == b'.').collect();
+    let header = URL_SAFE_NO_PAD.decode(parts[0]);
+    parts.len() == 3 && header.is_ok_and(|json| json.starts_with(b"{") && json.ends_with(b"}"))
+}
