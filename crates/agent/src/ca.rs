@@ -105,6 +105,18 @@ impl Ca {
         self.dir.join("ca-bundle.pem")
     }
 
+    /// Writes a file of the state directory, and returns its path.
+    pub(crate) fn write(&self, name: &str, content: &[u8]) -> Result<String, Error> {
+        let path = self.dir.join(name);
+        match TokenFile::new(&path).replace(&Secret::new(content.to_vec())) {
+            Ok(()) => Ok(path.display().to_string()),
+            Err(error) => Err(Error::State {
+                path,
+                problem: error.to_string(),
+            }),
+        }
+    }
+
     /// The certificate for a host name or address. Certificates for the agent itself contain all of
     /// its names.
     pub(crate) fn leaf(&self, host: &str) -> Option<Arc<CertifiedKey>> {

@@ -1,79 +1,45 @@
 //! The environment variables of a command under the agent: proxy, CA certificates and placeholders,
 //! but no secrets.
+//!
+//! `runtimes` leads HTTP clients to the proxy, `models` leads model SDKs to the routes, and `git` gives
+//! placeholders to git.
+
+mod git;
+mod java;
+mod models;
+mod runtimes;
+mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use evermint_client::TokenFile;
-use evermint_core::secret::Secret;
 use evermint_core::variable::is_forbidden;
 
+use self::variables::Variables;
 use crate::agent::Agent;
 use crate::config::Cloud;
 use crate::error::Error;
 use crate::metadata::{aws, azure, provider};
 
-/// Variables with the path of trusted CA certificates.
-const BUNDLES: [&str; 8] = [
-    "SSL_CERT_FILE",
-    "REQUESTS_CA_BUNDLE",
-    "CURL_CA_BUNDLE",
-    "AWS_CA_BUNDLE",
-    "PIP_CERT",
-    "GIT_SSL_CAINFO",
-    "CARGO_HTTP_CAINFO",
-    "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH",
-];
-
-/// SDKs do not start without an API key. The agent removes this one from every call.
-const KEYS: [&str; 4] = [
-    "OPENAI_API_KEY",
-    "ANTHROPIC_API_KEY",
-    "GEMINI_API_KEY",
-    "GOOGLE_API_KEY",
-];
-const NO_KEY: &str = "evermint-agent";
-
-/// Destinations that programs reach without the proxy.
-const DIRECT: &str = "localhost,127.0.0.1,::1";
-
 /// Prefix of the agent's own settings, such as the path of the sandbox's token.
 pub(crate) const OWN_PREFIX: &str = "EVERMINT_";
 
 impl Agent {
-    /// The variables for a command under the agent.
+    /// The variables to set for a command under the agent, which inherits the others from this process.
     ///
     /// # Errors
-    /// [`Error::State`] if the key of a metadata endpoint cannot be written.
+    /// [`Error::State`] if a file that a variable names cannot be written.
     pub fn environment(&self) -> Result<BTreeMap<String, String>, Error> {
-        let mut variables = self.placeholders();
-        let mut set = |name: &str, value: String| variables.insert(name.to_owned(), value);
+        let state = &self.server.state;
+        let snapshot = state.client.snapshot();
         let url = format!("http://{}", self.address());
-        for name in ["HTTP_PROXY", "HTTPS_PROXY"] {
-            set(name, url.clone());
-            set(&name.to_lowercase(), url.clone());
-        }
-        for name in ["NO_PROXY", "no_proxy"] {
-            set(name, DIRECT.to_owned());
-        }
-        // Without this, Node ignores the proxy variables.
-        set("NODE_USE_ENV_PROXY", "1".to_owned());
-        let bundle = self.bundle_file().display().to_string();
-        for name in BUNDLES {
-            set(name, bundle.clone());
-        }
-        let certificate = self.certificate_file().display().to_string();
-        set("NODE_EXTRA_CA_CERTS", certificate.clone());
-        set("DENO_CERT", certificate);
-        set("OPENAI_BASE_URL", format!("{url}/v1"));
-        set("ANTHROPIC_BASE_URL", url.clone());
-        set("GOOGLE_GEMINI_BASE_URL", url);
-        for name in KEYS {
-            variables
-                .entry(name.to_owned())
-                .or_insert_with(|| NO_KEY.to_owned());
-        }
+        let mut variables = Variables::of_process(self.placeholders());
+        git::configure(&mut variables, &snapshot, &url);
+        runtimes::configure(&mut variables, &state.ca, self.address())?;
+        let google = self.server.local.serves(Cloud::Google);
+        let google = google.and_then(|metadata| provider(&snapshot, metadata).ok());
+        models::configure(&mut variables, &snapshot, &url, google.as_ref());
         self.metadata_environment(&mut variables)?;
-        Ok(variables)
+        Ok(variables.into_set())
     }
 
     /// The variables of providers that have a metadata endpoint. A command must have none of them: an SDK would use
@@ -93,7 +59,7 @@ impl Agent {
 
     /// The sandbox's variables.
     fn placeholders(&self) -> BTreeMap<String, String> {
-        let mut variables = self.server.state.client.snapshot().child_environment();
+        let mut variables = self.server.state.client.snapshot().shaped_environment();
         let replaced = self.replaced_variables();
         // The cluster refuses these names, too; the agent does not rely on it.
         variables.retain(|name, _| {
@@ -110,8 +76,8 @@ impl Agent {
     }
 
     /// The variables that lead SDKs to the enabled metadata endpoints.
-    fn metadata_environment(&self, variables: &mut BTreeMap<String, String>) -> Result<(), Error> {
-        let mut set = |name: &str, value: String| variables.insert(name.to_owned(), value);
+    fn metadata_environment(&self, variables: &mut Variables) -> Result<(), Error> {
+        let mut set = |name: &str, value: String| variables.set(name, value);
         let address = self.local_address();
         let local = &self.server.local;
         if local.serves(Cloud::Google).is_some() {
@@ -120,20 +86,16 @@ impl Agent {
             }
         }
         if local.serves(Cloud::Aws).is_some() {
-            let path = self.server.state.ca.dir.join("aws-key");
-            let written = TokenFile::new(&path).replace(&Secret::from(local.aws_key.as_str()));
-            written.map_err(|e| Error::State {
-                path: path.clone(),
-                problem: e.to_string(),
-            })?;
+            let path = self
+                .server
+                .state
+                .ca
+                .write("aws-key", local.aws_key.as_bytes())?;
             set(
                 "AWS_CONTAINER_CREDENTIALS_FULL_URI",
                 format!("http://{address}{}", aws::PATH),
             );
-            set(
-                "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
-                path.display().to_string(),
-            );
+            set("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", path);
         }
         if local.serves(Cloud::Azure).is_some() {
             set(

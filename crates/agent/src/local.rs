@@ -109,6 +109,13 @@ impl MetadataRequest<'_> {
             .find(|(n, _)| *n == name)
             .map(|(_, v)| v)
     }
+
+    /// The value of a query parameter; empty if there is none.
+    pub(crate) fn decoded_parameter(&self, name: &str) -> String {
+        let raw = self.parameter(name).unwrap_or_default();
+        let decoded = percent_encoding::percent_decode_str(raw).decode_utf8_lossy();
+        decoded.into_owned()
+    }
 }
 
 /// Compares in constant time.

@@ -1,12 +1,14 @@
 //! `evermint agent run`: environment, signals and exit status of the command.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
 use evermint_agent_tests::{Api, BOUND, Gateway, bundle, credential, route, token, within};
 use evermint_cluster_tests::{Canary, evermint};
+use evermint_proto::v1;
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
@@ -84,6 +86,79 @@ async fn a_command_finds_the_agent_in_its_environment_and_no_secret() {
     );
     assert!(text.contains("hello"), "{text}");
     assert_eq!(api.last().token, "live-secret");
+}
+
+/// The environment of a command in a sandbox with `routes`, of a user who has the variables `users`.
+async fn variables(
+    routes: Vec<v1::ResolvedRoute>,
+    users: &[(&str, &str)],
+) -> BTreeMap<String, String> {
+    let gateway = Gateway::start().await;
+    gateway.serve(bundle(1, routes, Vec::new()));
+    let state = TempDir::new().unwrap();
+    let mut agent = agent(&gateway, state.path(), &[], &["/usr/bin/env"]);
+    agent.env_clear().envs(users.iter().copied());
+    let output = within("the command ends", agent.output()).await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let text = String::from_utf8(output.stdout).unwrap();
+    let pairs = text.lines().filter_map(|line| line.split_once('='));
+    pairs.map(|(n, v)| (n.to_owned(), v.to_owned())).collect()
+}
+
+#[tokio::test]
+async fn only_the_variables_of_an_api_with_a_route_are_set() {
+    let users = [("ANTHROPIC_API_KEY", "own"), ("OPENAI_API_KEY", "own")];
+    let of_models = |all: &BTreeMap<String, String>| -> Vec<String> {
+        let apis = ["ANTHROPIC_", "OPENAI_", "GOOGLE_", "GEMINI_", "CODEX_API"];
+        let names = all.keys().cloned();
+        names
+            .filter(|name| apis.iter().any(|api| name.starts_with(api)))
+            .collect()
+    };
+    let without = variables(Vec::new(), &users).await;
+    assert_eq!(of_models(&without), users.map(|(name, _)| name));
+    assert!(users.iter().all(|(name, value)| without[*name] == *value));
+
+    let claude = |name: &str, model: &str| v1::ResolvedRoute {
+        model: model.to_owned(),
+        protocols: vec!["anthropic_messages".to_owned()],
+        ..route(
+            name,
+            "https://api.example/v1",
+            token("KEY", "live", 1, None),
+        )
+    };
+    let routes = vec![
+        claude("fast", "claude-haiku-7"),
+        claude("inference.local", "anthropic/claude-sonnet-7"),
+    ];
+    let with = variables(routes, &users).await;
+    assert_eq!(with["ANTHROPIC_BASE_URL"], with["HTTPS_PROXY"]);
+    for (name, value) in [
+        ("ANTHROPIC_API_KEY", "evermint-agent"),
+        ("ANTHROPIC_MODEL", "claude-sonnet-7"),
+        ("ANTHROPIC_DEFAULT_OPUS_MODEL", "claude-sonnet-7"),
+        ("ANTHROPIC_DEFAULT_HAIKU_MODEL", "claude-haiku-7"),
+        ("OPENAI_API_KEY", "own"),
+    ] {
+        assert_eq!(with[name], value, "{name}");
+    }
+    let mut others = of_models(&with);
+    others.retain(|name| !name.starts_with("ANTHROPIC_"));
+    assert_eq!(others, ["OPENAI_API_KEY"]);
+}
+
+#[tokio::test]
+async fn the_users_options_of_runtimes_stay() {
+    let users = [
+        ("NODE_OPTIONS", "--max-old-space-size=99"),
+        ("JAVA_TOOL_OPTIONS", "-Djavax.net.ssl.trustStore=/own.p12"),
+    ];
+    let found = variables(Vec::new(), &users).await;
+    for (name, value) in users {
+        assert!(found[name].starts_with(&format!("{value} -")), "{found:?}");
+    }
+    assert_eq!(found["JAVA_TOOL_OPTIONS"].matches("trustStore").count(), 1);
 }
 
 /// SDKs prefer these variables to the metadata endpoint.

@@ -7,12 +7,11 @@ use serde_json::{Value, json};
 use crate::body::Body;
 use crate::error_response::json_response;
 use crate::local::{MetadataRequest, same};
-use crate::metadata::{MetadataProblem, ProviderCredentials, ends_at, shown};
+use crate::metadata::{MetadataProblem, ProviderCredentials, audience, ends_at, shown};
 
 pub(crate) const PATH: &str = "/azure/token";
 
-/// Returns the provider's token. The requested resource has no effect: it is fixed when the token is
-/// minted.
+/// Returns the provider's token, unless it was minted for another resource than the requested one.
 pub(crate) fn serve(
     provider: Result<ProviderCredentials<'_>, MetadataProblem>,
     request: &MetadataRequest<'_>,
@@ -36,10 +35,16 @@ fn token(
     request: &MetadataRequest<'_>,
 ) -> Result<Value, MetadataProblem> {
     let (value, token) = provider.value(|name| name.contains("TOKEN"))?;
+    let value = shown(provider.name, value)?;
+    let resource = request.decoded_parameter("resource");
+    let mut credentials = provider.credentials.iter();
+    if let Some(&credential) = credentials.find(|c| c.key() == token.key()) {
+        audience::check_azure(credential, value, &resource)?;
+    }
     Ok(json!({
-        "access_token": shown(provider.name, value)?,
+        "access_token": value,
         "expires_on": ends_at(token).to_string(),
-        "resource": request.parameter("resource").unwrap_or_default(),
+        "resource": resource,
         "token_type": "Bearer",
         "client_id": request.parameter("client_id").unwrap_or_default(),
     }))

@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::body::Body;
 use crate::error_response::{json_response, text};
 use crate::local::MetadataRequest;
-use crate::metadata::{MetadataProblem, ProviderCredentials, remaining_lifetime, shown};
+use crate::metadata::{MetadataProblem, ProviderCredentials, audience, remaining_lifetime, shown};
 
 /// A header that requests and responses must have.
 const FLAVOR: (HeaderName, HeaderValue) = (
@@ -95,7 +95,7 @@ impl MetadataServer<'_> {
                 Some("email") => plain(self.email()),
                 Some("scopes") => plain(format!("{SCOPE}\n")),
                 Some("token") => self.token()?,
-                Some("identity") => return self.identity(),
+                Some("identity") => return self.identity(request),
                 _ => return Ok(None),
             },
         }))
@@ -115,16 +115,21 @@ impl MetadataServer<'_> {
         Ok(json_response(StatusCode::OK, &body))
     }
 
-    /// The provider's identity token, if it has one. The requested audience has no effect: it is fixed
-    /// when the token is minted.
-    fn identity(&self) -> Result<Option<Response<Body>>, MetadataProblem> {
+    /// The provider's identity token, if it has one and it is not for another audience than the requested one.
+    fn identity(
+        &self,
+        request: &MetadataRequest<'_>,
+    ) -> Result<Option<Response<Body>>, MetadataProblem> {
         let credentials = &self.provider.credentials;
         let mut variables = credentials.iter().flat_map(|c| c.variables());
         if !variables.any(|variable| is_identity(variable.key.as_str())) {
             return Ok(None);
         }
         let (value, _) = self.provider.value(is_identity)?;
-        Ok(Some(plain(shown(self.provider.name, value)?.to_owned())))
+        let value = shown(self.provider.name, value)?;
+        let requested = request.decoded_parameter("audience");
+        audience::check_google(self.provider.name, value, &requested)?;
+        Ok(Some(plain(value)))
     }
 
     fn email(&self) -> String {

@@ -4,6 +4,7 @@
 //! with variables of that cloud. Expiry times are on the sandbox's clock, because SDKs compare them with
 //! it.
 
+mod audience;
 pub(crate) mod aws;
 pub(crate) mod azure;
 pub(crate) mod google;
@@ -32,6 +33,14 @@ pub(crate) enum MetadataProblem {
     Several,
     #[error("provider {0:?} has no such value now: {1}")]
     NoValue(String, String),
+    #[error(
+        "the token of provider {provider:?} is for {minted}, not for {requested}; attach a provider for it"
+    )]
+    OtherAudience {
+        provider: String,
+        minted: String,
+        requested: String,
+    },
 }
 
 impl MetadataProblem {
@@ -39,6 +48,7 @@ impl MetadataProblem {
         match self {
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
             Self::NotReady | Self::NoValue(..) => StatusCode::SERVICE_UNAVAILABLE,
+            Self::OtherAudience { .. } => StatusCode::BAD_REQUEST,
             Self::None | Self::Several => StatusCode::NOT_FOUND,
         }
     }

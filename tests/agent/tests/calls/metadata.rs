@@ -213,6 +213,66 @@ async fn azure_is_given_a_token_against_the_key_in_the_environment() {
     assert_eq!(get(&running, &path, &[]).await.0, 401);
 }
 
+/// A JWT whose claim `aud` is `https://app.example`.
+const FOR_APP: &str = "eyJhbGciOiJSUzI1NiJ9.eyJhdWQiOiJodHRwczovL2FwcC5leGFtcGxlIn0.c2ln";
+
+#[tokio::test]
+async fn azure_is_given_no_token_for_another_resource() {
+    const ARM: &str = "https://management.azure.com/.default";
+    const ID: &str = "11111111-2222-3333-4444-555555555555";
+    for (scope, value, resource, is_given) in [
+        (ARM, "live", "https%3A%2F%2Fmanagement.azure.com%2F", true),
+        // The Azure CLI asks for this name.
+        (ARM, "live", "https://management.core.windows.net/", true),
+        (ARM, "live", "https://vault.azure.net", false),
+        (ARM, "live", "https://management.azure.com.example", false),
+        (ARM, "live", ID, false),
+        (&format!("api://{ID}/.default"), "live", ID, true),
+        ("api://notes/use", "live", "api://notes", true),
+        ("api://notes/use", "live", "api://mail", false),
+        ("offline_access", FOR_APP, "https://app.example", true),
+        ("offline_access", FOR_APP, "https://vault.azure.net", false),
+    ] {
+        let gateway = Gateway::start().await;
+        let mut entra = credential("entra", "AZURE_TOKEN", token("AZURE_TOKEN", value, 1, None));
+        entra.scopes = vec![scope.to_owned()];
+        gateway.serve(bundle(1, Vec::new(), vec![entra]));
+        let running = Running::start(&gateway, serving(Cloud::Azure, None)).await;
+        let variables = environment(&running);
+        let key = [("x-identity-header", variables["IDENTITY_HEADER"].as_str())];
+        let (status, answer) =
+            get(&running, &format!("/azure/token?resource={resource}"), &key).await;
+        assert_eq!(
+            status,
+            if is_given { 200 } else { 400 },
+            "{resource}: {answer}"
+        );
+        assert_eq!(answer.to_string().contains(value), is_given, "{answer}");
+        if scope == ARM && !is_given {
+            let message = answer["message"].as_str().unwrap();
+            assert!(message.contains("is for https://management.azure.com,"));
+        }
+    }
+}
+
+#[tokio::test]
+async fn google_is_given_no_identity_token_for_another_audience() {
+    let gateway = Gateway::start().await;
+    let live = token("GOOGLE_ID_TOKEN", FOR_APP, 1, None);
+    let credentials = vec![credential("run", "GOOGLE_ID_TOKEN", live)];
+    gateway.serve(bundle(1, Vec::new(), credentials));
+    let running = Running::start(&gateway, serving(Cloud::Google, None)).await;
+    let path = TOKEN.replace("/token", "/identity");
+    for (audience, status) in [
+        ("https%3A//app.example/", 200),
+        ("https://other.example", 400),
+    ] {
+        let path = format!("{path}?audience={audience}");
+        let (found, answer) = get(&running, &path, &[("metadata-flavor", "Google")]).await;
+        assert_eq!((found, answer == FOR_APP), (status, status == 200));
+    }
+}
+
 #[tokio::test]
 async fn a_provider_is_named_where_several_fit() {
     let gateway = Gateway::start().await;

@@ -1,0 +1,101 @@
+// Evermint's agent preloads this module into Node. It sends the TLS connections of `fetch` and of `https` through the
+// proxy in HTTPS_PROXY. Node does that itself only since version 22.21, and not for a program's own `https.Agent`.
+"use strict";
+
+const http = require("http");
+const https = require("https");
+const net = require("net");
+const tls = require("tls");
+
+/** Where undici, the client behind `fetch`, keeps its default dispatcher. */
+const DISPATCHER = Symbol.for("undici.globalDispatcher.1");
+const INSTALLED = Symbol.for("evermint.proxy");
+
+/** Returns the URL of the proxy for a host, or null for a direct connection. */
+function proxyFor(host) {
+  const proxy = process.env.https_proxy || process.env.HTTPS_PROXY || "";
+  const direct = (process.env.no_proxy || process.env.NO_PROXY || "").toLowerCase().split(/[\s,]+/);
+  const name = host.toLowerCase();
+  const covers = (entry) => entry === "*" || `.${name}`.endsWith(`.${entry.replace(/^\*?\./, "")}`);
+  const isLoopback = net.isIPv4(name) && name.startsWith("127.");
+  const isDirect = isLoopback || direct.some((entry) => entry && covers(entry));
+  return proxy.startsWith("http://") && !isDirect ? new URL(proxy) : null;
+}
+
+/** Opens a tunnel to `host`, and calls `done(error, socket)`. */
+function tunnel(proxy, host, port, done) {
+  const target = net.isIPv6(host) ? `[${host}]:${port}` : `${host}:${port}`;
+  const request = http.request(proxy, { method: "CONNECT", path: target, headers: { host: target }, agent: false });
+  request.once("error", done);
+  request.once("connect", (response, socket) => {
+    if (response.statusCode === 200) {
+      return done(null, socket);
+    }
+    socket.destroy();
+    const reason = response.headers["x-evermint-reason"] || response.statusMessage;
+    done(new Error(`the proxy refused ${target}: ${response.statusCode} ${reason}`));
+  });
+  request.end();
+}
+
+function proxyHttpsAgents() {
+  const connectDirectly = https.Agent.prototype.createConnection;
+  https.Agent.prototype.createConnection = function (...args) {
+    const [options, done] = args;
+    const isNew = typeof done === "function" && options.host && !options.socket && !options.socketPath;
+    // An agent with `proxyEnv` uses the proxy already. One with `lookup` or `localAddress` chooses its own addresses.
+    const proxy = isNew && !options.proxyEnv && !options.lookup && !options.localAddress && proxyFor(options.host);
+    if (!proxy) {
+      return connectDirectly.apply(this, args);
+    }
+    tunnel(proxy, options.host, options.port, (error, socket) => {
+      let secure;
+      try {
+        secure = error ? undefined : connectDirectly.call(this, { ...options, socket });
+      } catch (invalidOptions) {
+        socket.destroy();
+        return done(invalidOptions);
+      }
+      done(error, secure);
+    });
+  };
+}
+
+/** A connector of undici: calls `done(error, socket)` once the connection is established. */
+function connect({ protocol, hostname, port, servername }, done) {
+  const host = hostname.replace(/^\[|\]$/g, "");
+  const established = (socket, event) => {
+    socket.setNoDelay(true).once("error", done);
+    socket.once(event, () => done(null, socket.off("error", done)));
+  };
+  if (protocol !== "https:") {
+    return established(net.connect({ host, port: port || 80 }), "connect");
+  }
+  const options = { host, port: port || 443, servername: servername || (net.isIP(host) ? undefined : host) };
+  const secure = (socket) => established(tls.connect({ ...options, socket }), "secureConnect");
+  const proxy = proxyFor(host);
+  if (!proxy) {
+    return secure();
+  }
+  tunnel(proxy, host, options.port, (error, socket) => (error ? done(error) : secure(socket)));
+}
+
+function proxyFetch() {
+  const isBuiltIn = process.env.NODE_USE_ENV_PROXY === "1" && process.allowedNodeEnvironmentFlags.has("--use-env-proxy");
+  if (isBuiltIn || typeof globalThis.fetch !== "function" || globalThis[DISPATCHER]) {
+    return;
+  }
+  // Node does not export undici's `Agent`. The first use of a class of `fetch` creates one as the default dispatcher.
+  new globalThis.Headers();
+  const Agent = globalThis[DISPATCHER] && globalThis[DISPATCHER].constructor;
+  if (Agent) {
+    globalThis[DISPATCHER] = new Agent({ connect });
+  }
+}
+
+// Bun and Deno read the proxy variables themselves.
+if (!globalThis[INSTALLED] && !process.versions.bun && !process.versions.deno) {
+  Object.defineProperty(globalThis, INSTALLED, { value: true });
+  proxyHttpsAgents();
+  proxyFetch();
+}

@@ -1,0 +1,62 @@
+//! The variables that the agent sets, on top of those that a command inherits.
+
+use std::collections::BTreeMap;
+
+pub(super) struct Variables {
+    inherited: BTreeMap<String, String>,
+    set: BTreeMap<String, String>,
+}
+
+impl Variables {
+    /// Begins with the sandbox's variables, on top of those of this process.
+    pub(super) fn of_process(sandbox: BTreeMap<String, String>) -> Self {
+        let inherited = std::env::vars_os().filter(|(_, value)| !value.is_empty());
+        let inherited = inherited.filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        Self {
+            inherited: inherited.collect(),
+            set: sandbox,
+        }
+    }
+
+    /// The user's value, unless it is empty.
+    pub(super) fn inherited(&self, name: &str) -> Option<&str> {
+        self.inherited.get(name).map(String::as_str)
+    }
+
+    /// The value that the sandbox or the agent has set.
+    pub(super) fn own(&self, name: &str) -> Option<&str> {
+        self.set.get(name).map(String::as_str)
+    }
+
+    /// Whether the command gets a value.
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.own(name).or(self.inherited(name)).is_some()
+    }
+
+    /// Replaces any value.
+    pub(super) fn set(&mut self, name: &str, value: impl Into<String>) {
+        self.set.insert(name.to_owned(), value.into());
+    }
+
+    /// Sets a variable only if the command would have no value for it.
+    pub(super) fn offer(&mut self, name: &str, value: impl Into<String>) {
+        if !self.has(name) {
+            self.set(name, value);
+        }
+    }
+
+    /// Adds options after the user's.
+    pub(super) fn append(&mut self, name: &str, options: &str) {
+        let all = match self.inherited(name) {
+            Some(users) => format!("{users} {options}"),
+            None => options.to_owned(),
+        };
+        self.set(name, all);
+    }
+
+    pub(super) fn into_set(self) -> BTreeMap<String, String> {
+        self.set
+    }
+}

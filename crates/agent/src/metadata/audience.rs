@@ -1,0 +1,112 @@
+//! Compares the audience that an SDK requests with the one for which a token was minted. An API refuses a token
+//! for another audience, and whoever receives it could use it.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_client::Credential;
+use serde_json::Value;
+
+use super::MetadataProblem;
+
+/// Names under which one API of Microsoft accepts tokens, with its application id
+/// ([list](https://learn.microsoft.com/troubleshoot/entra/entra-id/governance/verify-first-party-apps-sign-in)).
+#[rustfmt::skip]
+const SAME_RESOURCE: [&[&str]; 8] = [
+    &["management.azure.com", "management.core.windows.net", "797f4846-ba00-4fd7-ba43-dac1f8f63013"],
+    &["management.usgovcloudapi.net", "management.core.usgovcloudapi.net"],
+    &["management.chinacloudapi.cn", "management.core.chinacloudapi.cn"],
+    &["graph.microsoft.com", "00000003-0000-0000-c000-000000000000"],
+    &["app.vssps.visualstudio.com", "499b84ac-1321-427f-aa17-267ca6975798"],
+    &["vault.azure.net", "cfa8b339-82a2-471a-a3c9-0fc0be7a4093"],
+    &["storage.azure.com", "e406a681-f3d4-42a8-90b6-c2b029497af1"],
+    &["cognitiveservices.azure.com", "ai.azure.com", "7d312290-28c8-473c-a0ed-8e53749b6d6d"],
+];
+
+/// Refuses `requested` if the token of `credential` is known to be for another resource of Microsoft Entra.
+pub(super) fn check_azure(
+    credential: Credential<'_>,
+    token: &str,
+    requested: &str,
+) -> Result<(), MetadataProblem> {
+    // A scope is a resource and a permission. A static token has no scopes, and older replicas send none.
+    let scopes = credential.scopes().iter();
+    let resources = scopes.filter_map(|scope| Some(scope.rsplit_once('/')?.0.to_owned()));
+    let minted: Vec<String> = resources.chain(claimed(token)).collect();
+    let name = resource(requested);
+    let fits = credential.endpoint(&name, 443).is_some()
+        || minted.iter().any(|own| may_be_same(&resource(own), &name));
+    refuse_unless(fits, credential.provider(), &minted, requested)
+}
+
+/// Refuses `requested` if the identity token names other audiences.
+pub(super) fn check_google(
+    provider: &str,
+    token: &str,
+    requested: &str,
+) -> Result<(), MetadataProblem> {
+    let minted = claimed(token);
+    let is_requested = |own: &String| own.trim_end_matches('/') == requested.trim_end_matches('/');
+    refuse_unless(
+        minted.iter().any(is_requested),
+        provider,
+        &minted,
+        requested,
+    )
+}
+
+/// Nothing is refused if one of the two audiences is unknown.
+fn refuse_unless(
+    fits: bool,
+    provider: &str,
+    minted: &[String],
+    requested: &str,
+) -> Result<(), MetadataProblem> {
+    match minted.first() {
+        Some(minted) if !fits && !requested.is_empty() => Err(MetadataProblem::OtherAudience {
+            provider: provider.to_owned(),
+            minted: minted.clone(),
+            requested: requested.to_owned(),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// The claim `aud` of a JWT; empty for other tokens.
+fn claimed(token: &str) -> Vec<String> {
+    let payload = token.split('.').nth(1);
+    let payload = payload.and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
+    let claims = payload.and_then(|json| serde_json::from_slice::<Value>(&json).ok());
+    let audiences = match claims.as_ref().and_then(|claims| claims.get("aud")) {
+        Some(Value::Array(several)) => several.iter().collect(),
+        one => Vec::from_iter(one),
+    };
+    let texts = audiences.into_iter().filter_map(Value::as_str);
+    texts.map(str::to_owned).collect()
+}
+
+/// A resource without scheme, `/.default` and trailing slash, in lower case.
+fn resource(text: &str) -> String {
+    let text = text.split_once("://").map_or(text, |(_, rest)| rest);
+    let text = text.trim_end_matches("/.default").trim_end_matches('/');
+    text.to_ascii_lowercase()
+}
+
+/// Whether two names may mean one resource. An unlisted application id may stand for any unlisted URI.
+fn may_be_same(a: &str, b: &str) -> bool {
+    let group = |name: &str| {
+        // Azure Storage also takes the URL of an account as the resource.
+        let is_account = name.ends_with(".core.windows.net") && !name.starts_with("management.");
+        let name = if is_account {
+            "storage.azure.com"
+        } else {
+            name
+        };
+        SAME_RESOURCE.iter().position(|names| names.contains(&name))
+    };
+    let is_id =
+        |name: &str| name.len() == 36 && name.bytes().all(|b| b == b'-' || b.is_ascii_hexdigit());
+    match (group(a), group(b)) {
+        (None, None) => a == b || is_id(a) != is_id(b),
+        (a, b) => a == b,
+    }
+}
