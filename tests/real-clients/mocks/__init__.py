@@ -1,0 +1,13 @@
+"""Issuers and APIs under their real host names. Each accepts only tokens that it has issued and not revoked."""
+
+from starlette.applications import Starlette
+from starlette.routing import Host, Router
+
+from . import issuers, models, services
+
+HOSTS = {**issuers.HOSTS, **models.HOSTS, **services.HOSTS}
+
+
+def application():
+    routes = [Host(host, Router(routes)) for host, routes in HOSTS.items()]
+    return Starlette(routes=routes, lifespan=lambda _: services.mcp_server.session_manager.run())

@@ -1,0 +1,68 @@
+"""Token endpoints. They check no material: the tests of the minter do that."""
+
+import base64
+import json
+import secrets
+import time
+
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+
+from .world import world
+
+LIFETIME = 3600
+
+
+def expiry():
+    return time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + LIFETIME))
+
+
+def oauth(api, **more):
+    """RFC 6749 §5.1."""
+    return lambda _: JSONResponse(
+        {"access_token": world.issue(api), "token_type": "Bearer", "expires_in": LIFETIME, **more}
+    )
+
+
+def ibm(_):
+    """IBM Cloud IAM issues JWTs: cloud.ibm.com/apidocs/iam-identity-token-api."""
+    end = int(time.time()) + LIFETIME
+    parts = [{"alg": "RS256"}, {"exp": end, "jti": secrets.token_hex(8)}, "signature"]
+    token = ".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in parts)
+    return JSONResponse(
+        {"access_token": world.issue("ibm", token), "token_type": "Bearer", "expires_in": LIFETIME, "expiration": end}
+    )
+
+
+def sts(_):
+    """docs.aws.amazon.com/STS/latest/APIReference/API_AssumeRole.html"""
+    key = "ASIA" + secrets.token_hex(8).upper()
+    world.aws_secrets[key] = secrets.token_hex(20)
+    fields = {
+        "AccessKeyId": key,
+        "SecretAccessKey": world.aws_secrets[key],
+        "SessionToken": world.issue("aws"),
+        "Expiration": expiry(),
+    }
+    xml = "".join(f"<{name}>{value}</{name}>" for name, value in fields.items())
+    for element in ("Credentials", "AssumeRoleResult", "AssumeRoleResponse"):
+        xml = f"<{element}>{xml}</{element}>"
+    return Response(xml, media_type="text/xml")
+
+
+def github(_):
+    """docs.github.com/rest/apps/apps#create-an-installation-access-token-for-an-app"""
+    return JSONResponse({"token": world.issue("github"), "expires_at": expiry()}, 201)
+
+
+def post(path, endpoint):
+    return Route(path, endpoint, methods=["POST"])
+
+
+HOSTS = {
+    "oauth2.googleapis.com": [post("/token", oauth("google"))],
+    "login.microsoftonline.com": [post("/{tenant}/oauth2/v2.0/token", oauth("azure"))],
+    "iam.cloud.ibm.com": [post("/identity/token", ibm)],
+    "sts.us-east-1.amazonaws.com": [post("/", sts)],
+    "login.example.com": [post("/token", oauth("mcp"))],
+}

@@ -1,0 +1,69 @@
+"""GitHub, with git's own server, and an MCP server of the official SDK."""
+
+import asyncio
+import os
+from subprocess import PIPE
+
+from mcp.server.mcpserver import MCPServer
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Mount, Route
+
+from . import issuers
+from .world import world
+
+mcp_server = MCPServer("notes")
+
+
+@mcp_server.tool()
+async def read_receipt() -> str:
+    """Returns the receipt."""
+    await world.interrupt()
+    return world.receipt
+
+
+mcp_application = mcp_server.streamable_http_app(host="mcp.example.com")
+
+
+async def mcp(scope, receive, send):
+    world.accept_header("mcp", Request(scope))
+    await mcp_application(scope, receive, send)
+
+
+async def repository(request):
+    world.accept_header("github", request)
+    await world.interrupt()
+    return JSONResponse({"description": world.receipt})
+
+
+async def git(request):
+    """GitHub takes an installation's token as the password of HTTP Basic. The rest is `git help http-backend`."""
+    if not request.headers.get("authorization", "Basic ").startswith("Basic "):
+        raise HTTPException(400)
+    world.accept_header("github", request)
+    await world.interrupt()
+    variables = {
+        "PATH": os.environ["PATH"],
+        "GIT_PROJECT_ROOT": str(world.repositories),
+        "GIT_HTTP_EXPORT_ALL": "1",
+        "REMOTE_USER": "app",
+        "REQUEST_METHOD": request.method,
+        "PATH_INFO": request.url.path,
+        "QUERY_STRING": request.url.query,
+        "CONTENT_TYPE": request.headers.get("content-type", ""),
+    }
+    backend = await asyncio.create_subprocess_exec("git", "http-backend", env=variables, stdin=PIPE, stdout=PIPE)
+    output, _ = await backend.communicate(await request.body())
+    head, body = output.split(b"\r\n\r\n", 1)
+    return Response(body, headers=dict(line.split(": ", 1) for line in head.decode().splitlines()))
+
+
+HOSTS = {
+    "api.github.com": [
+        issuers.post("/app/installations/{id}/access_tokens", issuers.github),
+        Route("/repos/acme/app", repository),
+    ],
+    "github.com": [Route("/acme/app.git/{rest:path}", git, methods=["GET", "POST"])],
+    "mcp.example.com": [Mount("/", mcp)],
+}

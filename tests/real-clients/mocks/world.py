@@ -1,0 +1,46 @@
+"""What the mocks share with the running test."""
+
+import asyncio
+import base64
+import secrets
+
+from starlette.exceptions import HTTPException
+
+
+class World:
+    def __init__(self):
+        self.reset()
+
+    def reset(self):
+        self.tokens = {}  # the valid ones, with the API that accepts each
+        self.used = []  # API and token of each accepted request
+        self.aws_secrets = {}
+        self.models = set()
+        self.receipt = f"receipt-{secrets.token_hex(8)}"  # only a tool knows it
+        self.repositories = None  # the directory of the git server
+        self.fault = None
+
+    def issue(self, api, token=None):
+        token = token or f"{api}-{secrets.token_hex(16)}"
+        self.tokens[token] = api
+        return token
+
+    def accept(self, api, token):
+        if self.tokens.get(token) != api:
+            raise HTTPException(401, "invalid token", {"www-authenticate": 'Basic realm="mock"'})
+        self.used.append((api, token))
+
+    def accept_header(self, api, request):
+        scheme, _, token = request.headers.get("authorization", "").partition(" ")
+        if scheme == "Basic":
+            token = base64.b64decode(token).decode().partition(":")[2]
+        self.accept(api, token)
+
+    async def interrupt(self):
+        """Runs the test's fault, once, while the client waits for an answer."""
+        fault, self.fault = self.fault, None
+        if fault:
+            await asyncio.to_thread(fault)
+
+
+world = World()

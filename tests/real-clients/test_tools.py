@@ -1,0 +1,73 @@
+"""git, gh and the HTTP clients of common runtimes use the proxy and trust its authority."""
+
+import subprocess
+
+import pytest
+from mocks.world import world
+from sandbox import HERE
+
+URL = "https://api.github.com/repos/acme/app"
+BEARER = '"Authorization: Bearer $GITHUB_TOKEN"'
+
+
+def test_git_clones_and_pushes(sandbox):
+    sandbox.attach("github")
+    world.repositories = sandbox.home / "server"
+    server = world.repositories / "acme/app.git"
+    subprocess.run(["git", "init", "--quiet", "--bare", server], check=True)
+    sandbox.write(
+        ".gitconfig", "[credential]\nhelper = store\n[http]\nproxy = http://127.0.0.1:9\n[user]\nname = Agent\n"
+    )
+    script = """set -e
+        git clone https://github.com/acme/app.git && cd app
+        cp ../receipt . && git add receipt && git commit --message Receipt
+        git push origin HEAD
+        git clone https://github.com/acme/app.git again && cat again/receipt"""
+    sandbox.survives("sh", "-c", script, GIT_CONFIG_PARAMETERS="'user.email=agent@example.com'")
+    author = subprocess.run(["git", "-C", server, "log", "--format=%ae"], check=True, capture_output=True, text=True)
+    assert author.stdout == "agent@example.com\n"
+    assert not (sandbox.home / ".git-credentials").exists(), "the user's helper stores no placeholder"
+
+
+def test_gh_calls_the_api(sandbox):
+    sandbox.attach("github")
+    sandbox.survives("sh", "-c", "gh api repos/acme/app --silent && gh api repos/acme/app")
+
+
+CLIENTS = {
+    "curl": f"curl --fail --silent --show-error --header {BEARER} {URL}",
+    "wget": f"wget --no-verbose --output-document - --header {BEARER} {URL}",
+    **{f"node-{way}": f"node {HERE}/programs/get.mjs {way} {URL}" for way in ("fetch", "https", "agent")},
+    **{f"java-{way}": f"java {HERE}/programs/Get.java {way} {URL}" for way in ("client", "connection")},
+    **{f"python-{way}": f"python {HERE}/programs/get.py {way} {URL}" for way in ("urllib", "requests", "httpx")},
+}
+
+
+@pytest.mark.parametrize("client", CLIENTS)
+def test_http_client(sandbox, client):
+    sandbox.attach("github")
+    options = ["--state-dir", sandbox.home / "the agent's state"]
+    assert world.receipt in sandbox.run("sh", "-c", CLIENTS[client], options=options)
+
+
+def test_node_reaches_loopback_directly_and_reports_a_refused_tunnel(sandbox):
+    script = """
+        const server = require("http").createServer((_, response) => response.end("direct")).listen(0, async () => {
+            console.log(await (await fetch(`http://localhost:${server.address().port}`)).text());
+            await fetch("https://api.github.com").catch((error) => console.log(error.cause.message));
+            server.close();
+        });"""
+    output = sandbox.run("node", "--eval", script, options=["--unbound", "refuse"])
+    assert output.startswith("direct\n")
+    assert "403" in output
+
+
+@pytest.mark.parametrize(
+    ("variable", "client"), [("NODE_EXTRA_CA_CERTS", "node-fetch"), ("REQUESTS_CA_BUNDLE", "python-requests")]
+)
+def test_the_users_authority_stays_trusted(sandbox, site, variable, client):
+    sandbox.upstream_ca = []
+    variables = {variable: str(site / "ca.pem"), "GITHUB_TOKEN": world.issue("github")}
+    assert world.receipt in sandbox.run(
+        "sh", "-c", CLIENTS[client], options=["--allow-local", "api.github.com"], **variables
+    )
