@@ -54,7 +54,7 @@ def test_node_reaches_loopback_directly_and_reports_a_refused_tunnel(sandbox):
     script = """
         const server = require("http").createServer((_, response) => response.end("direct")).listen(0, async () => {
             console.log(await (await fetch(`http://localhost:${server.address().port}`)).text());
-            await fetch("https://api.github.com").catch((error) => console.log(error.cause.message));
+            await fetch("https://api.github.com").catch((error) => console.dir(error, {depth: null}));
             server.close();
         });"""
     output = sandbox.run("node", "--eval", script, options=["--unbound", "refuse"])

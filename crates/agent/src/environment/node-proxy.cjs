@@ -5,7 +5,9 @@
 const http = require("http");
 const https = require("https");
 const net = require("net");
+const process = require("process");
 const tls = require("tls");
+const { URL } = require("url");
 
 /** Where undici, the client behind `fetch`, keeps its default dispatcher. */
 const DISPATCHER = Symbol.for("undici.globalDispatcher.1");
