@@ -11,6 +11,7 @@ use rustls::pki_types::pem::PemObject;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
+use crate::attempts::WorkingAttempts;
 use crate::ca::Ca;
 use crate::config::Config;
 use crate::destination::Destinations;
@@ -67,6 +68,7 @@ impl Agent {
             echoed_tokens: config.echoed_tokens,
             destinations,
             rejected_tokens: RejectedTokens::new(config.limits.rotation, metrics.reported.clone()),
+            working_attempts: WorkingAttempts::default(),
             metrics,
             spans: config.spans,
         });

@@ -1,6 +1,7 @@
 //! Recognizes inference calls by method and path.
 
 use http::{HeaderMap, Method};
+use percent_encoding::percent_decode_str;
 
 /// The API family that defines the caller's error bodies and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,33 +18,55 @@ pub(crate) enum RoutableCall {
     OpenAi(&'static str),
     /// Anthropic's Messages API. For Vertex AI's `rawPredict`, the path says whether the response is
     /// streamed; for Anthropic's own API (`None`), the body does.
-    Messages {
-        streamed: Option<bool>,
-    },
+    Messages { streamed: Option<bool> },
     /// Anthropic's token counting.
     CountTokens,
     /// A Google call, whose path contains model and action, such as `generateContent`.
-    Generate {
-        version: String,
-        action: String,
-    },
+    Generate { version: String, action: String },
+    /// The list of models.
     Models,
+    /// The description of one model.
+    Model(String),
+    /// Any other call of an API, such as that for a stored response. It keeps its path and its model.
+    Other {
+        dialect: Dialect,
+        version: String,
+        /// The path after the version.
+        rest: String,
+    },
 }
 
 /// OpenAI calls with a JSON body that contains a model, and their protocols.
-const OPENAI: [(&str, &str); 5] = [
+const OPENAI: [(&str, &str); 7] = [
     ("chat/completions", "openai_chat_completions"),
     ("completions", "openai_completions"),
     ("responses", "openai_responses"),
+    ("responses/compact", "openai_responses"),
+    ("responses/input_tokens", "openai_responses"),
     ("embeddings", "openai_embeddings"),
     ("moderations", "openai_moderations"),
 ];
 
-/// Google's actions that have no side effects.
-const ACTIONS: [&str; 8] = [
+/// OpenAI's paths that are passed on without a version, too. Programs also ask for `/`, `/api/hello` and the like.
+const UNVERSIONED: [&str; 8] = [
+    "audio",
+    "batches",
+    "chat",
+    "conversations",
+    "files",
+    "images",
+    "realtime",
+    "responses",
+];
+
+/// Google's actions of a model.
+const ACTIONS: [&str; 11] = [
     "generateContent",
     "streamGenerateContent",
     "countTokens",
+    "computeTokens",
+    "predictLongRunning",
+    "fetchPredictOperation",
     "embedContent",
     "batchEmbedContents",
     "predict",
@@ -52,12 +75,16 @@ const ACTIONS: [&str; 8] = [
 ];
 
 impl RoutableCall {
-    /// Recognizes the call of a request. Returns `None` for everything else that an upstream may
+    /// Recognizes the calls that are about a model. Returns `None` for everything else that an upstream may
     /// offer, such as files, batches and administration.
     pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
         let (version, rest) = versioned(path);
         match (method, rest) {
             (&Method::GET, "models") => Some(Self::Models),
+            (&Method::GET, rest) => {
+                let name = decoded(rest.strip_prefix("models/")?);
+                (!name.contains("/operations/")).then_some(Self::Model(name))
+            }
             (&Method::POST, "messages") => Some(Self::Messages { streamed: None }),
             (&Method::POST, "messages/count_tokens") => Some(Self::CountTokens),
             (&Method::POST, rest) => match OPENAI.iter().find(|(tail, _)| *tail == rest) {
@@ -68,7 +95,32 @@ impl RoutableCall {
         }
     }
 
-    /// The name of the protocol in a route.
+    /// Recognizes a request that may be passed on to the API of a route. Returns `None` for the administration of the
+    /// account, and for a path that could lead out of the route's base URL.
+    pub(crate) fn other(method: &Method, path: &str, headers: &HeaderMap) -> Option<Self> {
+        let (version, rest) = versioned(path);
+        let plain = decoded(rest).to_ascii_lowercase();
+        let first = plain.split('/').next().unwrap_or_default();
+        let has_version = rest.len() < path.trim_start_matches('/').len();
+        let is_dots = |segment: &str| segment.starts_with('.');
+        let is_safe = !plain.contains(['%', '\\']) && !plain.split('/').any(is_dots);
+        let is_api = (has_version || UNVERSIONED.contains(&first))
+            && !first.is_empty()
+            && !first.starts_with("organization");
+        let is_method = ["GET", "POST", "PUT", "PATCH", "DELETE"].contains(&method.as_str());
+        let dialect = match first {
+            "messages" => Dialect::Anthropic,
+            "projects" | "publishers" => Dialect::Google,
+            _ => Dialect::of(None, path, headers),
+        };
+        (is_safe && is_api && is_method).then(|| Self::Other {
+            dialect,
+            version: version.to_owned(),
+            rest: rest.to_owned(),
+        })
+    }
+
+    /// The name of the protocol in a route; for other calls, the beginning of the names of their API.
     pub(crate) fn protocol(&self) -> &'static str {
         match self {
             Self::OpenAi(tail) => OPENAI
@@ -78,7 +130,47 @@ impl RoutableCall {
             Self::Messages { .. } | Self::CountTokens => "anthropic_messages",
             Self::Generate { action, .. } if action.ends_with("awPredict") => "vertex_raw_predict",
             Self::Generate { .. } => "google_generate_content",
-            Self::Models => "model_discovery",
+            Self::Models | Self::Model(_) => "model_discovery",
+            Self::Other { dialect, rest, .. } => match dialect {
+                Dialect::OpenAi if rest.starts_with("responses") => "openai_responses",
+                Dialect::OpenAi => "openai_",
+                Dialect::Anthropic => "anthropic_",
+                Dialect::Google => "google_",
+            },
+        }
+    }
+
+    /// Version and path of the call in its vendor's own API. `model` is a segment of a path.
+    pub(crate) fn own_path(&self, model: &str) -> (&str, String) {
+        match self {
+            Self::OpenAi(tail) => ("v1", (*tail).to_owned()),
+            Self::Messages { .. } => ("v1", "messages".to_owned()),
+            Self::CountTokens => ("v1", "messages/count_tokens".to_owned()),
+            Self::Generate { version, action } => (version, format!("models/{model}:{action}")),
+            Self::Models => ("v1", "models".to_owned()),
+            Self::Model(_) => ("v1", format!("models/{model}")),
+            Self::Other { version, rest, .. } => (version, rest.clone()),
+        }
+    }
+
+    /// Whether the call cannot go to the one path that some routes have for their protocol.
+    pub(crate) fn needs_own_path(&self) -> bool {
+        match self {
+            Self::OpenAi(tail) => tail.starts_with("responses/"),
+            Self::Other { .. } => true,
+            _ => false,
+        }
+    }
+
+    pub(crate) fn is_messages(&self) -> bool {
+        matches!(self, Self::Messages { .. } | Self::CountTokens)
+    }
+
+    pub(crate) fn is_embedding(&self) -> bool {
+        match self {
+            Self::OpenAi(tail) => *tail == "embeddings",
+            Self::Generate { action, .. } => action.contains("mbedContent") || action == "predict",
+            _ => false,
         }
     }
 
@@ -87,25 +179,41 @@ impl RoutableCall {
         match self {
             Self::OpenAi(_) | Self::Messages { .. } | Self::CountTokens => true,
             Self::Generate { action, .. } => action.ends_with("awPredict"),
-            Self::Models => false,
+            Self::Models | Self::Model(_) | Self::Other { .. } => false,
         }
     }
 }
 
 impl Dialect {
-    /// The dialect of a request; a guess from the headers if the call is unknown.
-    pub(crate) fn of(call: Option<&RoutableCall>, headers: &HeaderMap) -> Self {
+    /// The dialect of a request; a guess from the path and the headers if the call does not say it.
+    pub(crate) fn of(call: Option<&RoutableCall>, path: &str, headers: &HeaderMap) -> Self {
         match call {
             Some(RoutableCall::OpenAi(_)) => Self::OpenAi,
             Some(RoutableCall::Messages { streamed: None } | RoutableCall::CountTokens) => {
                 Self::Anthropic
             }
             Some(RoutableCall::Generate { .. } | RoutableCall::Messages { .. }) => Self::Google,
+            Some(RoutableCall::Other { dialect, .. }) => *dialect,
             _ if headers.contains_key("anthropic-version") => Self::Anthropic,
             _ if headers.contains_key("x-goog-api-key") => Self::Google,
-            Some(RoutableCall::Models) | None => Self::OpenAi,
+            _ if versioned(path).0.contains("beta") => Self::Google,
+            Some(RoutableCall::Models | RoutableCall::Model(_)) | None => Self::OpenAi,
         }
     }
+}
+
+/// The model in a path of Google's API, after its publisher if the path names one.
+pub(crate) fn model_in_path(path: &str) -> Option<String> {
+    let (before, named) = path.rsplit_once("models/")?;
+    let model = decoded(named.rsplit_once(':')?.0);
+    Some(match before.rsplit_once("publishers/") {
+        Some((_, publisher)) => format!("{publisher}{model}"),
+        None => model,
+    })
+}
+
+pub(crate) fn decoded(text: &str) -> String {
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// Splits `/v1/rest` into `v1` and `rest`. Without a version, it is `v1`.
@@ -166,7 +274,7 @@ mod tests {
             ("GET", "/v1/models", "model_discovery"),
             (
                 "POST",
-                "/v1beta/models/gemini-2.5-pro:generateContent",
+                "/v1beta/models/g-1.5:generateContent",
                 "google_generate_content",
             ),
             (
@@ -210,6 +318,31 @@ mod tests {
     }
 
     #[test]
+    fn other_calls_stay_below_the_base_url_and_out_of_the_administration() {
+        for (method, path, protocol) in [
+            ("GET", "/v1/responses/resp_1", "openai_responses"),
+            ("DELETE", "/responses/resp_1", "openai_responses"),
+            ("POST", "/v1/files", "openai_"),
+            ("POST", "/v1/messages/batches", "anthropic_"),
+            ("GET", "/v1beta/cachedContents", "google_"),
+            ("GET", "/", ""),
+            ("GET", "/api/hello", ""),
+            ("GET", "/v1//files", ""),
+            ("TRACE", "/v1/files", ""),
+            ("GET", "/v1/organization/admin_api_keys", ""),
+            ("GET", "/v1/%6Frganizations/api_keys", ""),
+            ("GET", "/v1/files/../../admin", ""),
+            ("GET", "/v1/files/%2e%2e%2fadmin", ""),
+            ("GET", "/v1/files/%252e%252e/admin", ""),
+            ("GET", "/v1/files/x%5C..%5Cadmin", ""),
+        ] {
+            let found = RoutableCall::other(&method.parse().unwrap(), path, &HeaderMap::new());
+            let found = found.as_ref().map_or("", RoutableCall::protocol);
+            assert_eq!(found, protocol, "{path}");
+        }
+    }
+
+    #[test]
     fn a_vertex_path_says_whether_the_answer_is_streamed() {
         for (action, streamed) in [("rawPredict", false), ("streamRawPredict", true)] {
             let path = format!("{VERTEX}/anthropic/models/claude:{action}");
@@ -229,7 +362,7 @@ mod tests {
         ] {
             let mut headers = HeaderMap::new();
             headers.insert(header, "x".parse().unwrap());
-            assert_eq!(Dialect::of(None, &headers), dialect);
+            assert_eq!(Dialect::of(None, "/", &headers), dialect);
         }
     }
 }

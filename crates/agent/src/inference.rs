@@ -3,35 +3,25 @@
 
 use std::sync::Arc;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use evermint_client::{Auth, Route};
+use evermint_client::Route;
 use evermint_metrics::Counted;
-use http::header::{AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, EXPECT, SET_COOKIE};
+use http::header::{ACCEPT_ENCODING, SET_COOKIE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, Uri};
+use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
-use serde_json::json;
 use tokio::time::{Instant, timeout_at};
 
-use crate::body::{self, Body, BodyError, OutgoingBody, TimedBody, full};
+use crate::attempts::{Attempt, Attempts, Outcome};
+use crate::body::{Body, TimedBody};
 use crate::call::{Dialect, RoutableCall};
 use crate::call_span::CallSpan;
 use crate::echo::{EchoDetector, SentSecret};
-use crate::error_response::{ErrorResponse, json_response};
-use crate::json_object::JsonObject;
-use crate::names;
+use crate::error_response::ErrorResponse;
 use crate::rejected_token::{RejectedToken, rejects_token};
-use crate::rewrite::segment;
+use crate::routed_call::{CallBody, RoutedCall};
 use crate::state::AgentState;
 use crate::upstream::UpstreamFailure;
-use crate::{route, strip};
-
-/// Anthropic rejects calls without a version; SDKs always send one.
-const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
-    HeaderName::from_static("anthropic-version"),
-    HeaderValue::from_static("2023-06-01"),
-);
+use crate::{models, names, route};
 
 /// Forwards a call to the upstream of its route.
 pub(crate) async fn serve(state: &Arc<AgentState>, request: Request<Incoming>) -> Response<Body> {
@@ -43,9 +33,12 @@ pub(crate) async fn serve(state: &Arc<AgentState>, request: Request<Incoming>) -
         .map(String::from_utf8_lossy)
         .or(prefixed.map(Into::into));
     let call = RoutableCall::of(&head.method, path);
-    let dialect = Dialect::of(call.as_ref(), &head.headers);
-    let answered = match &call {
-        None => Err(ErrorResponse::new(
+    let other = || RoutableCall::other(&head.method, path, &head.headers);
+    let call = call.or_else(other);
+    let dialect = Dialect::of(call.as_ref(), path, &head.headers);
+    let answered = match resolve(state, call, other, dialect) {
+        Resolved::Answer(answer) => answer,
+        Resolved::Unknown => Err(ErrorResponse::new(
             StatusCode::NOT_FOUND,
             "no-such-call",
             format!(
@@ -53,16 +46,8 @@ pub(crate) async fn serve(state: &Arc<AgentState>, request: Request<Incoming>) -
                 head.method
             ),
         )),
-        Some(RoutableCall::Models) => Ok(models(state)),
-        Some(call) => {
-            let named = named.as_deref();
-            let passed = InferenceCall {
-                state,
-                call,
-                named,
-                head: &head,
-            };
-            Box::pin(passed.pass(body, in_flight)).await
+        Resolved::Routed(call) => {
+            Box::pin(pass(state, &call, named.as_deref(), &head, body, in_flight)).await
         }
     };
     answered.unwrap_or_else(|error_response| {
@@ -76,76 +61,109 @@ pub(crate) async fn serve(state: &Arc<AgentState>, request: Request<Incoming>) -
     })
 }
 
-/// The models of all routes, in a format that the SDKs of OpenAI and Anthropic accept.
-fn models(state: &AgentState) -> Response<Body> {
+/// Who answers a request.
+enum Resolved {
+    /// The agent itself.
+    Answer(Outcome),
+    /// The upstream of a route.
+    Routed(RoutableCall),
+    Unknown,
+}
+
+/// `other` returns the request as a call that is only passed on.
+fn resolve(
+    state: &AgentState,
+    call: Option<RoutableCall>,
+    other: impl Fn() -> Option<RoutableCall>,
+    dialect: Dialect,
+) -> Resolved {
     let snapshot = state.client.snapshot();
-    let mut names: Vec<_> = snapshot.routes().map(Route::model).collect();
-    names.sort_unstable();
-    names.dedup();
-    let entry = |name: &&str| {
-        json!({
-            "id": name, "object": "model", "type": "model", "display_name": name,
-            "created": 0, "created_at": "1970-01-01T00:00:00Z", "owned_by": "evermint",
-        })
+    let is_served = |protocol: &str| snapshot.routes().any(|r| route::serves(r, protocol));
+    let call = match call {
+        Some(RoutableCall::Models) => {
+            return Resolved::Answer(Ok(models::list(&snapshot, dialect)));
+        }
+        Some(RoutableCall::Model(name)) => match models::one(&snapshot, &name, dialect) {
+            Some(answer) => return Resolved::Answer(Ok(answer)),
+            None if is_served("model_discovery") || !snapshot.is_ready() => other(),
+            None => return Resolved::Answer(Err(models::unknown(&snapshot, &name))),
+        },
+        // Without a route for them, moderations keep their own model.
+        Some(RoutableCall::OpenAi("moderations")) if !is_served("openai_moderations") => other(),
+        call => call,
     };
-    let list = json!({
-        "object": "list",
-        "data": names.iter().map(entry).collect::<Vec<_>>(),
-        "has_more": false,
-        "first_id": names.first(),
-        "last_id": names.last(),
-    });
-    json_response(StatusCode::OK, &list)
+    call.map_or(Resolved::Unknown, Resolved::Routed)
+}
+
+/// Reads the call, selects its route, and sends it until an outcome counts.
+async fn pass(
+    state: &Arc<AgentState>,
+    call: &RoutableCall,
+    named: Option<&str>,
+    head: &Parts,
+    body: Incoming,
+    reading: Counted,
+) -> Outcome {
+    let (began, limits) = (Instant::now(), &state.limits);
+    // The model is not known yet, so any route may be the one.
+    let (limit, may_repeat) = {
+        let snapshot = state.client.snapshot();
+        let route = route::choose(&snapshot, named, call, None);
+        let limit = route.ok().and_then(Route::timeout).unwrap_or(limits.call);
+        let has_fallback = snapshot.routes().any(|r| r.fallback_base_url().is_some());
+        let is_other = matches!(call, RoutableCall::Other { .. });
+        (limit, has_fallback && !is_other)
+    };
+    let content = CallBody::read(call, head, body, limits, may_repeat);
+    let content = timeout_at(began + limit, content).await;
+    let mut content = content.map_err(|_| late())??;
+    let call = RoutedCall::new(call, head, named, &content);
+    let (mut attempts, deadline) = {
+        let snapshot = state.client.snapshot();
+        let route = route::choose(&snapshot, named, call.call, call.model.as_deref())?;
+        let attempts = Attempts::new(&state.working_attempts, &snapshot, route, &call);
+        (attempts, began + route.timeout().unwrap_or(limits.call))
+    };
+    // Each attempt counts itself.
+    drop(reading);
+    let passed = InferenceCall {
+        state,
+        call: &call,
+        deadline,
+    };
+    loop {
+        let sending = passed.send(&attempts.current, attempts.reads_errors(), &mut content);
+        let outcome = sending.await;
+        if let Some(outcome) = attempts.judge(outcome, content.is_left()).await {
+            return outcome;
+        }
+    }
 }
 
 /// An inference call in progress.
 struct InferenceCall<'a> {
     state: &'a Arc<AgentState>,
-    call: &'a RoutableCall,
-    named: Option<&'a str>,
-    head: &'a Parts,
-}
-
-enum CallBody {
-    /// A JSON object whose model is replaced.
-    JsonObject { members: JsonObject, streamed: bool },
-    /// Any other body.
-    Raw(OutgoingBody),
-}
-
-impl CallBody {
-    fn is_left(&self) -> bool {
-        match self {
-            Self::JsonObject { .. } => true,
-            Self::Raw(outgoing) => outgoing.is_left(),
-        }
-    }
+    call: &'a RoutedCall<'a>,
+    deadline: Instant,
 }
 
 impl InferenceCall<'_> {
-    async fn pass(
-        &self,
-        body: Incoming,
-        in_flight: Counted,
-    ) -> Result<Response<Body>, ErrorResponse> {
-        let state = self.state;
+    /// Makes one attempt, and repeats it if the upstream rejects the token.
+    async fn send(&self, attempt: &Attempt, reads_errors: bool, content: &mut CallBody) -> Outcome {
+        let (state, head, deadline) = (self.state, self.call.head, self.deadline);
         let (client, limits, metrics) = (&state.client, &state.limits, &state.metrics);
-        let mut span = CallSpan::begin(state.spans.as_ref(), &self.head.method, &self.head.headers);
+        let in_flight = Counted::new(&metrics.in_flight);
+        let mut span = CallSpan::begin(state.spans.as_ref(), &head.method, &head.headers);
         let began = Instant::now();
-        let deadline = {
-            let snapshot = client.snapshot();
-            let route = route::choose(&snapshot, self.named, self.call)?;
-            began + route.timeout().unwrap_or(limits.call)
-        };
-        let mut content = timeout_at(deadline, self.content(body))
-            .await
-            .map_err(|_| late())??;
         let mut refused = None;
         let mut unreachable = false;
         loop {
             let snapshot = client.snapshot();
-            let route = route::choose(&snapshot, self.named, self.call)?;
-            let mut request = self.request(route, &mut content)?;
+            let route = route::choose(&snapshot, Some(&attempt.route), self.call.call, None)?;
+            let mut request = self.call.request(route, attempt, content)?;
+            if reads_errors {
+                request.headers_mut().remove(ACCEPT_ENCODING);
+            }
             let echoes = EchoDetector::new(self.state, &mut request, secrets(route));
             span.add_to(request.headers_mut());
             span.sent(request.uri(), Some((route.provider(), route.token())));
@@ -189,148 +207,9 @@ impl InferenceCall<'_> {
             }
         }
     }
-
-    /// Reads the body as far as the call requires it.
-    async fn content(&self, body: Incoming) -> Result<CallBody, ErrorResponse> {
-        let limits = &self.state.limits;
-        if !self.call.needs_body() {
-            let outgoing = OutgoingBody::of(body, limits.replay_max)
-                .await
-                .map_err(unread)?;
-            return Ok(CallBody::Raw(outgoing));
-        }
-        if self.head.headers.contains_key(CONTENT_ENCODING) {
-            return Err(ErrorResponse::new(
-                StatusCode::UNSUPPORTED_MEDIA_TYPE,
-                "encoded-body",
-                "the body contains the model and must be readable: send it without content-encoding",
-            ));
-        }
-        let bytes = body::read(body, limits.body_max).await.map_err(unread)?;
-        let members = JsonObject::parse(&bytes).map_err(|problem| {
-            ErrorResponse::new(
-                StatusCode::BAD_REQUEST,
-                "bad-body",
-                format!("the body is not a JSON object: {problem}"),
-            )
-        })?;
-        let streamed = match self.call {
-            RoutableCall::Messages {
-                streamed: Some(streamed),
-            } => *streamed,
-            _ => members.is_true("stream"),
-        };
-        Ok(CallBody::JsonObject { members, streamed })
-    }
-
-    /// The request to the route's upstream, with the current token.
-    fn request(
-        &self,
-        route: Route<'_>,
-        content: &mut CallBody,
-    ) -> Result<Request<Body>, ErrorResponse> {
-        let target = route::target(route);
-        let (streamed, body) = match content {
-            CallBody::JsonObject { members, streamed } => {
-                target.body(self.call, members);
-                (*streamed, Some(full(members.to_vec())))
-            }
-            CallBody::Raw(outgoing) => {
-                let streamed = matches!(self.call, RoutableCall::Generate { action, .. } if action.starts_with("stream"));
-                (streamed, outgoing.take())
-            }
-        };
-        let own_parameter = match route.auth() {
-            Auth::Query { param } => Some(param.as_str()),
-            _ => None,
-        };
-        let query = strip::query(self.head.uri.query(), own_parameter);
-        let uri = target
-            .uri(self.call, streamed, query.as_deref())
-            .map_err(|problem| unusable(route, &problem))?;
-        let mut headers = self.head.headers.clone();
-        strip::hop_by_hop(&mut headers);
-        strip::origin(&mut headers);
-        strip::credentials(&mut headers, route.passthrough_headers());
-        headers.remove(CONTENT_LENGTH);
-        headers.remove(EXPECT);
-        add(route, &mut headers)?;
-        if matches!(
-            self.call,
-            RoutableCall::Messages { .. } | RoutableCall::CountTokens
-        ) && !target.model_in_path
-        {
-            let (name, version) = ANTHROPIC_VERSION;
-            headers.entry(name).or_insert(version);
-        }
-        let mut request = Request::new(body.unwrap_or_else(body::empty));
-        *request.method_mut() = self.head.method.clone();
-        *request.uri_mut() = authorize(route, uri, &mut headers)?;
-        *request.headers_mut() = headers;
-        Ok(request)
-    }
 }
 
-/// Adds the route's headers. A header of the caller takes precedence if the route forwards it.
-fn add(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
-    for (name, value) in route.headers() {
-        let unfit = || unusable(route, "one of its headers is invalid");
-        let is_passed_on = route.passthrough_headers().contains(name);
-        let name: HeaderName = name.parse().map_err(|_| unfit())?;
-        let value: HeaderValue = value.parse().map_err(|_| unfit())?;
-        if !(is_passed_on && headers.contains_key(&name)) {
-            headers.insert(name, value);
-        }
-    }
-    Ok(())
-}
-
-/// Adds the route's token in the place that the upstream expects.
-fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri, ErrorResponse> {
-    let token = route.token();
-    token.usable().map_err(|why| {
-        let (route, provider) = (route.name(), route.provider());
-        let text = format!("provider {provider:?} of route {route:?} has no valid token: {why}");
-        ErrorResponse::temporary("no-token", text)
-    })?;
-    let value = token.value().and_then(|secret| secret.expose_str());
-    let value = value.ok_or_else(|| unusable(route, "its credential has no single text value"))?;
-    let unfit = || {
-        unusable(
-            route,
-            "its token contains characters that are not allowed there",
-        )
-    };
-    let basic = |pair: &str| format!("Basic {}", STANDARD.encode(pair));
-    let named = |name: &str| name.parse().map_err(|_| unfit());
-    let (name, text) = match route.auth() {
-        Auth::Unspecified => (AUTHORIZATION, format!("Bearer {value}")),
-        Auth::Bearer { header } if header.is_empty() => (AUTHORIZATION, format!("Bearer {value}")),
-        Auth::Bearer { header } => (named(header)?, format!("Bearer {value}")),
-        Auth::Header { name, prefix } => (named(name)?, format!("{prefix}{value}")),
-        Auth::Basic { user } if user.is_empty() => (AUTHORIZATION, basic(value)),
-        Auth::Basic { user } => (AUTHORIZATION, basic(&format!("{user}:{value}"))),
-        Auth::Query { param } => {
-            let join = if uri.query().is_some() { '&' } else { '?' };
-            let (name, value) = (segment(param), segment(value));
-            let uri = format!("{uri}{join}{name}={value}").parse();
-            return uri.map_err(|_| unfit());
-        }
-        Auth::Path { template } => {
-            let path = template.replace("{credential}", &segment(value));
-            let query = uri.query().map(|query| format!("?{query}"));
-            let query = query.unwrap_or_default();
-            let uri = format!("{}{path}{query}", route.base_url()).parse();
-            return uri.map_err(|_| unfit());
-        }
-    };
-    let mut header: HeaderValue = text.parse().map_err(|_| unfit())?;
-    header.set_sensitive(true);
-    headers.insert(name, header);
-    Ok(uri)
-}
-
-/// The token that [`authorize`] adds.
+/// The token that [`RoutedCall::request`] adds.
 fn secrets(route: Route<'_>) -> Vec<SentSecret> {
     let token = route.token();
     let value = token.value().cloned();
@@ -350,23 +229,10 @@ fn failed(route: Route<'_>, failure: &UpstreamFailure) -> ErrorResponse {
     }
 }
 
-fn unusable(route: Route<'_>, problem: &str) -> ErrorResponse {
-    let text = format!("route {:?} cannot be used: {problem}", route.name());
-    ErrorResponse::new(StatusCode::BAD_GATEWAY, "bad-route", text)
-}
-
 fn late() -> ErrorResponse {
     ErrorResponse::new(
         StatusCode::REQUEST_TIMEOUT,
         "slow-body",
         "the body did not arrive within the time limit of the call",
     )
-}
-
-fn unread(unread: BodyError) -> ErrorResponse {
-    let (status, reason) = match unread {
-        BodyError::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "large-body"),
-        BodyError::Broken(_) => (StatusCode::BAD_REQUEST, "torn-body"),
-    };
-    ErrorResponse::new(status, reason, format!("the body cannot be read: {unread}"))
 }

@@ -9,7 +9,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct JsonObject(Vec<(String, Box<RawValue>)>);
 
 impl JsonObject {
@@ -29,9 +29,34 @@ impl JsonObject {
         self.0.iter().any(|(n, _)| n == name)
     }
 
+    pub(crate) fn text(&self, name: &str) -> Option<String> {
+        serde_json::from_str(self.get(name)?.get()).ok()
+    }
+
+    pub(crate) fn number(&self, name: &str) -> Option<u64> {
+        self.get(name)?.get().parse().ok()
+    }
+
+    pub(crate) fn object(&self, name: &str) -> Option<Self> {
+        Self::parse(self.get(name)?.get().as_bytes()).ok()
+    }
+
+    /// Whether a value contains this text as it was written.
+    pub(crate) fn mentions(&self, text: &str) -> bool {
+        self.0.iter().any(|(_, value)| value.get().contains(text))
+    }
+
+    fn get(&self, name: &str) -> Option<&RawValue> {
+        let member = self.0.iter().find(|(n, _)| n == name);
+        member.map(|(_, value)| &**value)
+    }
+
     /// Replaces a member in its place, or adds it at the end.
     pub(crate) fn set(&mut self, name: &str, value: impl Into<serde_json::Value>) {
-        let value = to_raw_value(&value.into()).expect("a value is JSON");
+        self.set_raw(name, raw(&value.into()));
+    }
+
+    fn set_raw(&mut self, name: &str, value: Box<RawValue>) {
         match self.0.iter_mut().find(|(n, _)| n == name) {
             Some(member) => member.1 = value,
             None => self.0.push((name.to_owned(), value)),
@@ -42,9 +67,65 @@ impl JsonObject {
         self.0.retain(|(n, _)| n != name);
     }
 
+    /// Moves the member `name`, if there is one, into the object `parent`, as `new_name`.
+    pub(crate) fn move_into(&mut self, name: &str, parent: &str, new_name: &str) {
+        let Some(value) = self.get(name).map(RawValue::to_owned) else {
+            return;
+        };
+        self.remove(name);
+        if value.get() != "null" {
+            let mut object = self.object(parent).unwrap_or_default();
+            object.set_raw(new_name, value);
+            self.set_raw(parent, raw(&object));
+        }
+    }
+
+    /// Removes a nested member. Returns whether there was one.
+    ///
+    /// `*` stands for each item of a list. As in Anthropic's error messages, a segment may be the `type` of its object,
+    /// which is `custom` for a tool without one.
+    pub(crate) fn remove_at(&mut self, path: &[&str]) -> bool {
+        let [name, rest @ ..] = path else {
+            return false;
+        };
+        if rest.is_empty() {
+            let had = self.has(name);
+            self.remove(name);
+            return had;
+        }
+        if self.text("type").as_deref().unwrap_or("custom") == *name {
+            return self.remove_at(rest);
+        }
+        let Some(value) = self.get(name).and_then(|value| without(value, rest)) else {
+            return false;
+        };
+        self.set_raw(name, value);
+        true
+    }
+
     pub(crate) fn to_vec(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("members are JSON")
     }
+}
+
+/// A value without the member at `path`; `None` if it has none.
+fn without(value: &RawValue, path: &[&str]) -> Option<Box<RawValue>> {
+    let ["*", rest @ ..] = path else {
+        let mut object = JsonObject::parse(value.get().as_bytes()).ok()?;
+        return object.remove_at(path).then(|| raw(&object));
+    };
+    let mut items: Vec<Box<RawValue>> = serde_json::from_str(value.get()).ok()?;
+    let mut had = false;
+    for item in &mut items {
+        if let Some(changed) = without(item, rest) {
+            (*item, had) = (changed, true);
+        }
+    }
+    had.then(|| raw(&items))
+}
+
+fn raw(value: &impl Serialize) -> Box<RawValue> {
+    to_raw_value(value).expect("a value is JSON")
 }
 
 impl<'de> Deserialize<'de> for JsonObject {
@@ -108,6 +189,20 @@ mod tests {
             r#"{"n":12345678901234567890.5}"#,
             |_| (),
             r#"{"n":12345678901234567890.5}"#,
+        );
+    }
+
+    #[test]
+    fn a_nested_member_is_removed_from_the_items_of_its_type() {
+        check(
+            r#"{"tools":[{"x":1,"n":1.0},{"type":"bash","x":2},{"type":"custom","x":3},"s"]}"#,
+            |m| assert!(m.remove_at(&["tools", "*", "custom", "x"])),
+            r#"{"tools":[{"n":1.0},{"type":"bash","x":2},{"type":"custom"},"s"]}"#,
+        );
+        check(
+            r#"{"system":"text","o":{"a": 1}}"#,
+            |m| assert!(!m.remove_at(&["system", "*", "x"]) && !m.remove_at(&["o", "x"])),
+            r#"{"system":"text","o":{"a": 1}}"#,
         );
     }
 

@@ -10,18 +10,20 @@
 //! * **[`run()`]** starts a command with the matching environment.
 //!
 //! The caller can select the route with the header `x-evermint-route: NAME` or the path prefix
-//! `/route/NAME/`. Otherwise the first route with the call's protocol is used: `inference.local` first,
-//! then by name.
+//! `/route/NAME/`. Otherwise the route of the requested model is used, or else the first route with the
+//! call's protocol: `inference.local` first, then by name.
 //!
 //! Start reading at `server` (connections), then `inference` (the path of a call: `call`, `route`,
-//! `rewrite`, `strip`), `proxy` and `metadata`. `rejected_token` handles tokens that an upstream rejects.
+//! `routed_call`, `rewrite`, `strip`, `attempts`), `proxy` and `metadata`. `rejected_token` handles tokens that an upstream rejects.
 //! `evermint-client` decides whether a value may be used.
 
 mod agent;
+mod attempts;
 mod body;
 mod ca;
 mod call;
 mod call_span;
+mod check;
 mod config;
 mod connector;
 mod destination;
@@ -34,21 +36,29 @@ mod json_object;
 mod local;
 mod metadata;
 mod metrics;
+mod model_name;
+mod models;
 mod names;
 mod placeholder;
 mod proxy;
 mod rejected_token;
+mod repair;
 mod rewrite;
 mod route;
+mod routed_call;
 mod run;
 mod server;
 mod state;
 mod strip;
 mod upstream;
+mod vertex;
+mod watsonx;
 
 pub use agent::Agent;
+pub use check::{CheckAnswer, CheckError, check_route};
 pub use config::{Cloud, Config, EchoedTokens, Metadata, Unbound};
 pub use error::Error;
 pub use metrics::Metrics;
+pub use route::further_protocols;
 pub use run::{Signals, run};
 pub use upstream::UpstreamLimits;

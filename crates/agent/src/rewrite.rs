@@ -1,10 +1,13 @@
 //! Computes the URL and the body of the request to the upstream.
 
-use http::Uri;
+use http::{HeaderMap, Uri};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::call::{RoutableCall, is_version};
 use crate::json_object::JsonObject;
+use crate::model_name::published;
+use crate::vertex::{self, Location};
+use crate::watsonx;
 
 /// The upstream of a route.
 #[derive(Clone, Copy, Debug)]
@@ -18,9 +21,6 @@ pub(crate) struct RouteTarget<'a> {
     pub(crate) path_override: Option<&'a str>,
 }
 
-/// The version that Vertex AI requires in the body for Anthropic's models.
-const VERTEX_ANTHROPIC: &str = "vertex-2023-10-16";
-
 impl RouteTarget<'_> {
     /// The URL of a call; `streamed` says whether the response is streamed.
     ///
@@ -28,6 +28,7 @@ impl RouteTarget<'_> {
     ///   (`:rawPredict`, `:generateContent`, `/chat/completions`).
     /// * Otherwise: `BASE`, then the override or the path of the call, without its version if `BASE`
     ///   contains one.
+    /// * Vertex AI and watsonx.ai have paths of their own.
     ///
     /// # Errors
     /// Describes why the route cannot be used.
@@ -41,8 +42,37 @@ impl RouteTarget<'_> {
         if !base.starts_with("https://") && !base.starts_with("http://") {
             return Err("it has no base URL: set base_url in the provider's config".to_owned());
         }
-        let model = segment(self.model);
-        let path = match (self.model_in_path, self.path_override) {
+        let url = match Location::of_openapi(base) {
+            Some(location) => location.url(call, self.model),
+            None => format!("{base}{}", self.path(call, streamed)),
+        };
+        // Anthropic's SDK marks calls with betas in the query, except on Vertex AI.
+        let is_sent = |parameter: &&str| !(vertex::is_claude(base) && *parameter == "beta=true");
+        let given = query.into_iter().flat_map(|query| query.split('&'));
+        let version = watsonx::is_chat(base).then_some(watsonx::VERSION);
+        let parameters: Vec<&str> = given.filter(is_sent).chain(version).collect();
+        let join = if parameters.is_empty() { "" } else { "?" };
+        format!("{url}{join}{}", parameters.join("&"))
+            .parse()
+            .map_err(|e| format!("its URL is invalid: {e}"))
+    }
+
+    /// The route's model as the upstream spells it in a call.
+    pub(crate) fn model(&self, call: &RoutableCall) -> String {
+        let is_openapi = Location::of_openapi(self.base_url).is_some();
+        match call {
+            _ if vertex::is_claude(self.base_url) => vertex::claude_model(self.model),
+            RoutableCall::Generate { .. } if is_openapi => published(self.model).1.to_owned(),
+            _ if is_openapi => vertex::openapi_model(self.model),
+            _ => self.model.to_owned(),
+        }
+    }
+
+    /// The path after the base URL.
+    fn path(&self, call: &RoutableCall, streamed: bool) -> String {
+        let model = segment(&self.model(call));
+        match (self.model_in_path, self.path_override) {
+            _ if watsonx::is_chat(self.base_url) => watsonx::chat_path(streamed).to_owned(),
             // Vertex AI implements token counting as a model of its own, so the override does not apply.
             (true, _) if *call == RoutableCall::CountTokens => {
                 "/count-tokens:rawPredict".to_owned()
@@ -51,45 +81,45 @@ impl RouteTarget<'_> {
             (true, None) => format!("/{model}{}", action(call, streamed)),
             (false, Some(path)) => path.to_owned(),
             (false, None) => {
-                let (version, rest) = own(call, &model);
-                if has_version(base) {
+                let (version, rest) = call.own_path(&model);
+                if has_version(self.base_url) {
                     format!("/{rest}")
                 } else {
                     format!("/{version}/{rest}")
                 }
             }
-        };
-        let query = query.map(|q| format!("?{q}")).unwrap_or_default();
-        format!("{base}{path}{query}")
-            .parse()
-            .map_err(|e| format!("its URL is invalid: {e}"))
+        }
     }
 
-    /// Sets the route's model where the upstream expects it.
-    pub(crate) fn body(&self, call: &RoutableCall, members: &mut JsonObject) {
+    /// Sets the route's model where the upstream expects it. `headers` are those of the call.
+    pub(crate) fn body(&self, call: &RoutableCall, headers: &HeaderMap, members: &mut JsonObject) {
+        let model = self.model(call);
+        if call.is_messages() && self.model_in_path && !members.has("anthropic_version") {
+            members.set("anthropic_version", vertex::anthropic_version(headers));
+        }
         match call {
-            RoutableCall::CountTokens => members.set("model", self.model),
+            RoutableCall::CountTokens => {
+                members.set("model", model);
+                if !self.model_in_path {
+                    members.remove("anthropic_version");
+                }
+            }
             RoutableCall::Generate { .. } => {
                 if members.has("model") {
-                    members.set("model", self.model);
+                    members.set("model", model);
                 }
             }
-            RoutableCall::Messages { .. } if self.model_in_path => {
-                members.remove("model");
-                if !members.has("anthropic_version") {
-                    members.set("anthropic_version", VERTEX_ANTHROPIC);
-                }
-            }
+            RoutableCall::Messages { .. } if self.model_in_path => members.remove("model"),
             RoutableCall::Messages { streamed } => {
-                members.set("model", self.model);
+                members.set("model", model);
                 members.remove("anthropic_version");
                 if let Some(streamed) = streamed {
                     members.set("stream", *streamed);
                 }
             }
             RoutableCall::OpenAi(_) if self.model_in_path => members.remove("model"),
-            RoutableCall::OpenAi(_) => members.set("model", self.model),
-            RoutableCall::Models => {}
+            RoutableCall::OpenAi(_) => members.set("model", model),
+            RoutableCall::Models | RoutableCall::Model(_) | RoutableCall::Other { .. } => {}
         }
     }
 }
@@ -102,7 +132,7 @@ fn action(call: &RoutableCall, streamed: bool) -> String {
             streaming(":rawPredict", streamed)
         }
         RoutableCall::Generate { action, .. } => format!(":{action}"),
-        RoutableCall::Models => String::new(),
+        RoutableCall::Models | RoutableCall::Model(_) | RoutableCall::Other { .. } => String::new(),
     }
 }
 
@@ -112,17 +142,6 @@ fn streaming(action: &str, streamed: bool) -> String {
         ":rawPredict" if streamed => ":streamRawPredict".to_owned(),
         ":generateContent" if streamed => ":streamGenerateContent".to_owned(),
         other => other.to_owned(),
-    }
-}
-
-/// Version and path of a call in its vendor's own API.
-fn own<'a>(call: &'a RoutableCall, model: &str) -> (&'a str, String) {
-    match call {
-        RoutableCall::OpenAi(tail) => ("v1", (*tail).to_owned()),
-        RoutableCall::Messages { .. } => ("v1", "messages".to_owned()),
-        RoutableCall::CountTokens => ("v1", "messages/count_tokens".to_owned()),
-        RoutableCall::Generate { version, action } => (version, format!("models/{model}:{action}")),
-        RoutableCall::Models => ("v1", "models".to_owned()),
     }
 }
 
@@ -264,7 +283,7 @@ mod tests {
     #[test]
     fn a_model_cannot_leave_its_segment() {
         for (model, expected) in [
-            ("claude-sonnet-4@20250514", "claude-sonnet-4@20250514"),
+            ("claude-x@20250514", "claude-x@20250514"),
             ("a/../b", "a%2F..%2Fb"),
             ("a:b?c#d", "a%3Ab%3Fc%23d"),
         ] {
@@ -280,6 +299,37 @@ mod tests {
                 &format!("https://h/models/{expected}:rawPredict"),
             );
         }
+    }
+
+    #[test]
+    fn vertex_gets_each_protocol_at_its_own_path() {
+        let at = |version: &str, path: &str| {
+            format!("https://h/{version}/projects/p/locations/l/{path}")
+        };
+        let gemini = RouteTarget {
+            model: "google/g",
+            path_override: Some("/chat/completions"),
+            ..target("https://h/v1/projects/p/locations/l/endpoints/openapi")
+        };
+        for (path, version, expected) in [
+            ("/v1/embeddings", "v1", "endpoints/openapi/embeddings"),
+            (
+                "/v1beta/models/x:generateContent",
+                "v1beta1",
+                "publishers/google/models/g:generateContent",
+            ),
+            (
+                "/projects/other/locations/other/publishers/google/models/x:predict",
+                "v1",
+                "publishers/google/models/g:predict",
+            ),
+        ] {
+            check(gemini, path, false, &at(version, expected));
+        }
+        let path = "/v1beta1/projects/other/locations/other/cachedContents/1";
+        let call = RoutableCall::other(&Method::GET, path, &HeaderMap::new()).unwrap();
+        let uri = gemini.uri(&call, false, None).unwrap();
+        assert_eq!(uri.to_string(), at("v1beta1", "cachedContents/1"));
     }
 
     #[test]
@@ -350,7 +400,7 @@ mod tests {
                 in_path,
                 "/v1/messages/count_tokens",
                 r#"{"model":"x"}"#,
-                r#"{"model":"m"}"#,
+                r#"{"model":"m","anthropic_version":"vertex-2023-10-16"}"#,
             ),
             (in_path, "/v1/chat/completions", r#"{"model":"x"}"#, "{}"),
             (
@@ -362,7 +412,7 @@ mod tests {
         ] {
             let call = RoutableCall::of(&Method::POST, path).unwrap();
             let mut members = JsonObject::parse(given.as_bytes()).unwrap();
-            target.body(&call, &mut members);
+            target.body(&call, &HeaderMap::new(), &mut members);
             assert_eq!(
                 String::from_utf8(members.to_vec()).unwrap(),
                 expected,

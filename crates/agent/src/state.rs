@@ -4,6 +4,7 @@ use evermint_client::Client;
 use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 
+use crate::attempts::WorkingAttempts;
 use crate::ca::Ca;
 use crate::config::{EchoedTokens, Unbound};
 use crate::destination::Destinations;
@@ -20,6 +21,7 @@ pub(crate) struct AgentState {
     pub(crate) echoed_tokens: EchoedTokens,
     pub(crate) destinations: Destinations,
     pub(crate) rejected_tokens: RejectedTokens,
+    pub(crate) working_attempts: WorkingAttempts,
     pub(crate) metrics: Metrics,
     /// Takes the spans of calls.
     pub(crate) spans: Option<mpsc::Sender<SpanData>>,

@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_clock::SystemClock;
 use evermint_core::environment::Variable;
 use evermint_core::id::{Generation, Position};
 use evermint_core::port::Clock;
@@ -16,6 +17,7 @@ use evermint_proto::v1::{PlainVariable, Problem};
 use crate::cache::CachedBundle;
 use crate::content::{BundleContent, CredentialContent, RouteContent, TokenSlot, Unavailable};
 use crate::placeholder::{Placeholders, ResolveError, Resolver, fits};
+use crate::server_clock::ServerClock;
 
 /// One immutable bundle. Each access to a value checks whether it may be used at that time.
 ///
@@ -57,6 +59,23 @@ impl Snapshot {
             clock,
             max_staleness,
         }
+    }
+
+    /// A snapshot with only this route, as `Inference/ResolveRoute` returns it. Its token never becomes
+    /// unusable, so use it at once.
+    pub fn of_route(route: evermint_proto::v1::ResolvedRoute) -> Self {
+        let clock = Arc::new(SystemClock);
+        let content = BundleContent {
+            routes: vec![route.into()],
+            ..BundleContent::default()
+        };
+        let held = CachedBundle {
+            content: Arc::new(content),
+            generation: Position::default(),
+            clock: ServerClock::from_response(None, clock.boot(), clock.boot(), UnixMs(0)),
+            fresh_as_of: UnixMs(0),
+        };
+        Self::new(Some(held), Arc::default(), clock, Duration::MAX)
     }
 
     /// Whether there is a bundle: false before the first one and after the sandbox was deleted.
@@ -249,6 +268,11 @@ impl<'a> Route<'a> {
     /// appended; empty if it is not configured.
     pub fn base_url(self) -> &'a str {
         &self.content.route.base_url
+    }
+
+    /// Replaces [`base_url`](Self::base_url) for a call that is not found there.
+    pub fn fallback_base_url(self) -> Option<&'a str> {
+        Some(self.content.route.fallback_base_url.as_str()).filter(|url| !url.is_empty())
     }
 
     /// The APIs of the upstream, such as `openai_chat_completions`; empty if unknown.

@@ -61,26 +61,7 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
     let routes: Vec<RouteInput> = of_workspace
         .iter()
         .filter(|route| sandbox.providers.contains(&route.provider))
-        .filter_map(|route| {
-            let provider = state.providers.get(&route.provider)?.clone();
-            let key = route
-                .credential
-                .as_ref()
-                .or_else(|| provider.credentials.first());
-            let credential = key.and_then(|key| {
-                let id = CredentialId {
-                    provider: provider.id,
-                    key: key.clone(),
-                };
-                state.credentials.get(&id).cloned()
-            });
-            Some(RouteInput {
-                route: Arc::clone(route),
-                profile: custom_profile(state, &provider),
-                provider,
-                credential,
-            })
-        })
+        .filter_map(|route| RouteInput::of(state, route))
         .collect();
     let attached: Vec<AttachedInput> = sandbox
         .providers
@@ -110,6 +91,30 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
         routes,
         attached,
     })
+}
+
+impl RouteInput {
+    /// Collects the objects of a route. `None` if its provider does not exist.
+    pub fn of(state: &State, route: &Arc<Route>) -> Option<Self> {
+        let provider = state.providers.get(&route.provider)?.clone();
+        let key = route
+            .credential
+            .as_ref()
+            .or_else(|| provider.credentials.first());
+        let credential = key.and_then(|key| {
+            let id = CredentialId {
+                provider: provider.id,
+                key: key.clone(),
+            };
+            state.credentials.get(&id).cloned()
+        });
+        Some(Self {
+            route: Arc::clone(route),
+            profile: custom_profile(state, &provider),
+            provider,
+            credential,
+        })
+    }
 }
 
 impl Inputs {

@@ -348,7 +348,8 @@ pub struct DiscoveryFile {
 pub struct Api {
     /// The models, with `*` at either end as a wildcard; empty for all models.
     pub models: Vec<String>,
-    /// Conditions: each of these settings must have one of the values.
+    /// Conditions: each of these settings must have one of the values. The empty value also matches a setting that has
+    /// only its default.
     pub when: BTreeMap<String, Vec<String>>,
     /// The base URL as a [`template`] with the provider's settings. Empty if the operator has to configure it.
     pub base_url: String,
@@ -358,7 +359,7 @@ pub struct Api {
     pub protocols: Vec<String>,
     /// The place of the credential in requests. If unspecified, that of the credential.
     pub auth: Auth,
-    /// Headers that are added to each request.
+    /// Headers that are added to each request. A value `{SETTING}` stands for a setting of the provider.
     pub headers: BTreeMap<String, String>,
     /// Headers that are copied from the caller's request.
     pub passthrough_headers: Vec<String>,

@@ -23,6 +23,7 @@ pub mod provider;
 pub mod recovery;
 pub mod refresh;
 pub mod revocation;
+mod route_check;
 pub mod sandbox;
 pub mod settings;
 pub mod support_bundle;

@@ -58,7 +58,7 @@ config:
     format: label
   - name: AZURE_OPENAI_ENDPOINT
     aliases: [endpoint]
-    description: Another base URL, such as https://NAME.openai.azure.us/openai/v1
+    description: Another host or base URL, such as https://NAME.openai.azure.us
     format: url
 endpoints:
   - {host: "*.openai.azure.com", port: 443, protocol: rest}

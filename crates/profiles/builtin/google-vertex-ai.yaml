@@ -1,4 +1,5 @@
-# Vertex AI of Google Cloud: Claude by rawPredict, everything else by its OpenAI-compatible API.
+# Vertex AI of Google Cloud: Claude by rawPredict, everything else by its OpenAI-compatible API, beside which
+# the agent finds Google's own API.
 # The host follows from the region: global, the multi-regions us and eu, or a single region.
 id: google-vertex-ai
 aliases: [vertex, vertex-ai, gcp-vertex, google-vertex, vertexai]
@@ -128,10 +129,14 @@ config:
       - CLOUD_ML_REGION
       - GOOGLE_CLOUD_LOCATION
       - GOOGLE_CLOUD_REGION
-    description: The region, or global, us, eu; the one of the base URL unless it is given
+    description: The region, or global, us, eu; if it is not given, the one of the base URL, and global for Claude
     format: label
     default: us-central1
     env_vars: [VERTEX_AI_REGION, CLOUD_ML_REGION]
+  - name: VERTEX_AI_QUOTA_PROJECT_ID
+    aliases: [quota_project, quota_project_id, GOOGLE_CLOUD_QUOTA_PROJECT]
+    description: The project whose quota the calls of a user count against; the one of gcloud's file unless it is given
+    format: segment
   - name: VERTEX_AI_PUBLISHER
     aliases: [publisher]
     description: anthropic to speak Anthropic's protocol whatever the model is called
@@ -153,6 +158,57 @@ discovery:
       path: ~/.config/gcloud/application_default_credentials.json
       kind: gcloud-adc
 inference:
+  # Without a region, the second of two entries with the same conditions is the fallback of the first.
+  # Current Claude models are not served in us-central1, and Gemini 3 is mostly served in global only.
+  - when:
+      VERTEX_AI_PUBLISHER: [anthropic]
+      VERTEX_AI_REGION: [""]
+    base_url: https://aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/global/publishers/anthropic/models
+    protocols: [anthropic_messages]
+    model_in_path: true
+    request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - when:
+      VERTEX_AI_PUBLISHER: [anthropic]
+      VERTEX_AI_REGION: [""]
+    base_url: https://{VERTEX_AI_REGION}-aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/publishers/anthropic/models
+    protocols: [anthropic_messages]
+    model_in_path: true
+    request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - models: ["claude-*", "anthropic/*", "publishers/anthropic/*"]
+    when:
+      VERTEX_AI_PUBLISHER: [""]
+      VERTEX_AI_REGION: [""]
+    base_url: https://aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/global/publishers/anthropic/models
+    protocols: [anthropic_messages]
+    model_in_path: true
+    request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - models: ["claude-*", "anthropic/*", "publishers/anthropic/*"]
+    when:
+      VERTEX_AI_PUBLISHER: [""]
+      VERTEX_AI_REGION: [""]
+    base_url: https://{VERTEX_AI_REGION}-aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/publishers/anthropic/models
+    protocols: [anthropic_messages]
+    model_in_path: true
+    request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - when:
+      VERTEX_AI_REGION: [""]
+    base_url: https://{VERTEX_AI_REGION}-aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/endpoints/openapi
+    base_url_from: [VERTEX_BASE_URL]
+    protocols: [openai_chat_completions]
+    request_path: /chat/completions
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - when:
+      VERTEX_AI_REGION: [""]
+    base_url: https://aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/global/endpoints/openapi
+    base_url_from: [VERTEX_BASE_URL]
+    protocols: [openai_chat_completions]
+    request_path: /chat/completions
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  # With a region.
   - when:
       VERTEX_AI_PUBLISHER: [anthropic]
       VERTEX_AI_REGION: [global]
@@ -160,6 +216,7 @@ inference:
     protocols: [anthropic_messages]
     model_in_path: true
     request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
   - when:
       VERTEX_AI_PUBLISHER: [anthropic]
       VERTEX_AI_REGION: [us, eu]
@@ -167,13 +224,15 @@ inference:
     protocols: [anthropic_messages]
     model_in_path: true
     request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
   - when:
       VERTEX_AI_PUBLISHER: [anthropic]
     base_url: https://{VERTEX_AI_REGION}-aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/publishers/anthropic/models
     protocols: [anthropic_messages]
     model_in_path: true
     request_path: ":rawPredict"
-  - models: ["claude-*", "anthropic/*"]
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - models: ["claude-*", "anthropic/*", "publishers/anthropic/*"]
     when:
       VERTEX_AI_PUBLISHER: [""]
       VERTEX_AI_REGION: [global]
@@ -181,7 +240,8 @@ inference:
     protocols: [anthropic_messages]
     model_in_path: true
     request_path: ":rawPredict"
-  - models: ["claude-*", "anthropic/*"]
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - models: ["claude-*", "anthropic/*", "publishers/anthropic/*"]
     when:
       VERTEX_AI_PUBLISHER: [""]
       VERTEX_AI_REGION: [us, eu]
@@ -189,29 +249,34 @@ inference:
     protocols: [anthropic_messages]
     model_in_path: true
     request_path: ":rawPredict"
-  - models: ["claude-*", "anthropic/*"]
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
+  - models: ["claude-*", "anthropic/*", "publishers/anthropic/*"]
     when:
       VERTEX_AI_PUBLISHER: [""]
     base_url: https://{VERTEX_AI_REGION}-aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/publishers/anthropic/models
     protocols: [anthropic_messages]
     model_in_path: true
     request_path: ":rawPredict"
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
   - when:
       VERTEX_AI_REGION: [global]
     base_url: https://aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/global/endpoints/openapi
     base_url_from: [VERTEX_BASE_URL]
     protocols: [openai_chat_completions]
     request_path: /chat/completions
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
   - when:
       VERTEX_AI_REGION: [us, eu]
     base_url: https://aiplatform.{VERTEX_AI_REGION}.rep.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/endpoints/openapi
     base_url_from: [VERTEX_BASE_URL]
     protocols: [openai_chat_completions]
     request_path: /chat/completions
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
   - base_url: https://{VERTEX_AI_REGION}-aiplatform.googleapis.com/v1/projects/{VERTEX_AI_PROJECT_ID}/locations/{VERTEX_AI_REGION}/endpoints/openapi
     base_url_from: [VERTEX_BASE_URL]
     protocols: [openai_chat_completions]
     request_path: /chat/completions
+    headers: {x-goog-user-project: "{VERTEX_AI_QUOTA_PROJECT_ID}"}
 annotations:
   documentation: https://developers.google.com/identity/protocols/oauth2
   access_token_lifetime: 1 h

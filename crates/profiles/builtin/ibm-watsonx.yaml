@@ -32,20 +32,37 @@ config:
     default: us-south
   - name: WATSONX_PROJECT_ID
     aliases: [project_id]
-    description: The project
+    description: The project; routes need it, or a deployment space
     format: uuid
     env_vars: [WATSONX_PROJECT_ID]
+  - name: WATSONX_SPACE_ID
+    aliases: [space_id]
+    description: The deployment space, instead of a project
+    format: uuid
+    env_vars: [WATSONX_SPACE_ID]
   - name: WATSONX_URL
-    description: Another base URL
+    description: Another host, such as https://private.us-south.ml.cloud.ibm.com; or the base URL of a model gateway
     format: url
 endpoints:
   - {host: "*.ml.cloud.ibm.com", port: 443, protocol: rest}
+  - {host: "private.*.ml.cloud.ibm.com", port: 443, protocol: rest}
+  # IBM's SDK reads the project or the space here (PLATFORM_URLS_MAP in its client.py).
+  - {host: api.dataplatform.cloud.ibm.com, port: 443, protocol: rest}
+  - {host: "api.*.dataplatform.cloud.ibm.com", port: 443, protocol: rest}
+  - {host: "api.*.dai.cloud.ibm.com", port: 443, protocol: rest}
+  - {host: private.api.dataplatform.cloud.ibm.com, port: 443, protocol: rest}
+  - {host: "private.api.*.dataplatform.cloud.ibm.com", port: 443, protocol: rest}
+  - {host: "private.api.*.dai.cloud.ibm.com", port: 443, protocol: rest}
 discovery:
   credentials: [access_token]
 inference:
+  # With a project or a space, the agent calls /ml/v1/text/chat, and the model gateway only for models that are not there.
   - base_url: https://{WATSONX_REGION}.ml.cloud.ibm.com/ml/gateway/v1
     base_url_from: [WATSONX_URL]
     protocols: [openai_chat_completions]
+    headers:
+      x-ibm-project-id: "{WATSONX_PROJECT_ID}"
+      x-ibm-space-id: "{WATSONX_SPACE_ID}"
 annotations:
   documentation: https://cloud.ibm.com/docs/account?topic=account-iamtoken_from_apikey
   access_token_lifetime: 1 h

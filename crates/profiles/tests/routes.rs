@@ -96,6 +96,12 @@ fn a_route_leads_where_settings_and_model_say() {
         "gpt",
         Ok("https://mine.openai.azure.com/openai/v1"),
     );
+    for (given, expected) in [
+        ("https://a.example/", "https://a.example/openai/v1"),
+        ("https://a.example/mine", "https://a.example/mine"),
+    ] {
+        check("azure-openai", &[("endpoint", given)], "gpt", Ok(expected));
+    }
     check("azure-openai", &[], "gpt", Err("AZURE_OPENAI_RESOURCE"));
     check("generic-oauth2", &[], "m", Err("BASE_URL"));
     check("github", &[], "m", Err("base URL for an inference API"));
@@ -145,6 +151,16 @@ fn credentials_are_bound_to_the_hosts_that_settings_name() {
         (binding.host.as_str(), binding.port),
         ("api.example.com", 443)
     );
+
+    // From PLATFORM_URLS_MAP of IBM's SDK.
+    let watsonx = profile("ibm-watsonx").bindings(&config(&[]));
+    for host in [
+        "api.dataplatform.cloud.ibm.com",
+        "api.*.dataplatform.cloud.ibm.com",
+        "api.*.dai.cloud.ibm.com",
+    ] {
+        assert!(watsonx.iter().any(|b| b.host == host), "{host}");
+    }
 
     let vertex = profile("google-vertex-ai");
     let settings = config(&[("project", "p-1"), ("region", "europe-west4")]);

@@ -45,10 +45,7 @@ pub(super) fn configure(
 
 /// The routes with a protocol of an API, the default route first.
 fn serving<'a>(snapshot: &'a Snapshot, api: &str) -> Vec<Route<'a>> {
-    let serves = |route: &Route<'_>| {
-        let protocols = route.protocols();
-        protocols.is_empty() || protocols.iter().any(|name| name.starts_with(api))
-    };
+    let serves = |route: &Route<'_>| crate::route::serves(*route, api);
     let mut routes: Vec<_> = snapshot.routes().filter(serves).collect();
     routes.sort_by_key(|route| route.name() != DEFAULT_ROUTE);
     routes

@@ -117,7 +117,18 @@ impl Profile {
 
     /// The settings in a base URL, and whether they describe it completely. `None` if it matches no API of the profile.
     fn read_base_url(&self, url: &str) -> Option<(BTreeMap<String, String>, bool)> {
-        let apis = self.inference.iter();
+        // A URL states its settings, so the APIs that replace a default do not apply.
+        let replaces_default = |api: &&Api| {
+            let mut keys = self.config.iter();
+            keys.any(|key| {
+                key.default.as_ref().is_some_and(|value| !value.is_empty())
+                    && api
+                        .when
+                        .get(&key.name)
+                        .is_some_and(|values| values == &[""])
+            })
+        };
+        let apis = self.inference.iter().filter(|api| !replaces_default(api));
         let read = apis.filter_map(|api| Some((api, template::read(&api.base_url, url)?)));
         let read: Vec<(&Api, TemplateMatch)> = read.collect();
         let (api, best) = read.iter().max_by_key(|(_, reading)| reading.agreed)?;

@@ -12,6 +12,8 @@ use crate::provider::Provider;
 pub struct Upstream {
     /// The base URL without a slash at the end.
     pub base_url: String,
+    /// The base URL for calls that are not found at the first one; empty if there is none.
+    pub fallback_base_url: String,
     /// The supported protocols.
     pub protocols: Vec<String>,
     /// The place of the credential in requests.
@@ -62,11 +64,17 @@ impl Profile {
         if self.inference.is_empty() {
             return Err(NoUpstream::NotCapable);
         }
-        let api = self
-            .inference
-            .iter()
+        let mut apis = self.inference.iter();
+        let api = apis
             .find(|api| self.is_for(api, config, model))
             .ok_or(NoUpstream::NoApi)?;
+        let (base_url, as_given) = self.base_url(api, config)?;
+        let twin = apis.find(|other| {
+            (&other.models, &other.when, &other.protocols)
+                == (&api.models, &api.when, &api.protocols)
+        });
+        let of_twin = || Some(self.base_url(twin?, config).ok()?.0);
+        let fallback = as_given.or_else(of_twin).filter(|url| *url != base_url);
         // The operator may have selected another key, which the profile does not contain.
         let credential = key
             .and_then(|key| self.credential_for(key))
@@ -76,10 +84,11 @@ impl Profile {
             said => said.clone(),
         };
         Ok(Upstream {
-            base_url: self.base_url(api, config)?,
+            base_url,
+            fallback_base_url: fallback.unwrap_or_default(),
             protocols: api.protocols.clone(),
             auth,
-            headers: api.headers.clone(),
+            headers: self.headers(api, config),
             passthrough_headers: api.passthrough_headers.clone(),
             model: match model {
                 "" => api.default_model.clone(),
@@ -120,14 +129,44 @@ impl Profile {
         let model_fits = api.models.is_empty() || api.models.iter().any(|p| matches(p, model));
         model_fits
             && api.when.iter().all(|(name, values)| {
-                let given = self
-                    .config_value(config, name)
-                    .map_or("", |(value, _)| value);
-                values.iter().any(|value| value == given)
+                let value = self.config_value(config, name);
+                let value = value.map_or("", |(value, _)| value);
+                let fits = |wanted: &String| {
+                    wanted == value || (wanted.is_empty() && !self.is_given(config, name))
+                };
+                values.iter().any(fits)
             })
     }
 
-    fn base_url(&self, api: &Api, config: &BTreeMap<String, String>) -> Result<String, NoUpstream> {
+    /// Whether the provider has its own value for a setting, and not only the default.
+    fn is_given(&self, config: &BTreeMap<String, String>, name: &str) -> bool {
+        let key = self.config.iter().find(|key| key.name == name);
+        config.iter().any(|(given, value)| {
+            key.is_some_and(|key| key.is_called(given)) && !value.trim().is_empty()
+        })
+    }
+
+    /// The headers of an API. A value `{SETTING}` stands for that setting; without it, the header is left out.
+    fn headers(&self, api: &Api, config: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let filled = |(name, value): (&String, &String)| {
+            let setting = value.strip_prefix('{').and_then(|v| v.strip_suffix('}'));
+            let mut keys = self.config.iter();
+            let value = match keys.find(|key| Some(key.name.as_str()) == setting) {
+                Some(key) => key.value(config)?,
+                None => value,
+            };
+            Some((name.clone(), value.to_owned()))
+        };
+        api.headers.iter().filter_map(filled).collect()
+    }
+
+    /// The base URL of an API. If a setting has only a host, as the vendors' SDKs expect, the API's path is added, and the
+    /// second result is the URL as it was given.
+    fn base_url(
+        &self,
+        api: &Api,
+        config: &BTreeMap<String, String>,
+    ) -> Result<(String, Option<String>), NoUpstream> {
         for name in &api.base_url_from {
             let given = match self.config_value(config, name) {
                 Some((value, _)) => value,
@@ -137,7 +176,14 @@ impl Profile {
                 Format::Url
                     .check(given)
                     .map_err(|_| NoUpstream::BadBaseUrl(name.clone()))?;
-                return Ok(given.trim_end_matches('/').to_owned());
+                let given = given.trim_end_matches('/');
+                // Agents add a path that is only a version by themselves.
+                let path = path_of(&api.base_url);
+                let is_needed = path.matches('/').count() > 1 && !path.contains('{');
+                return Ok(match is_needed && path_of(given).is_empty() {
+                    true => (format!("{given}{path}"), Some(given.to_owned())),
+                    false => (given.to_owned(), None),
+                });
             }
         }
         if api.base_url.is_empty() {
@@ -148,8 +194,15 @@ impl Profile {
             });
         }
         let url = template::fill(&api.base_url, |name| self.config_value(config, name))?;
-        Ok(url.trim_end_matches('/').to_owned())
+        Ok((url.trim_end_matches('/').to_owned(), None))
     }
+}
+
+/// The path of a URL, without a slash at the end.
+fn path_of(url: &str) -> &str {
+    let rest = url.split_once("://").map_or("", |(_, rest)| rest);
+    let path = rest.find('/').map_or("", |at| &rest[at..]);
+    path.trim_end_matches('/')
 }
 
 /// Compares a model with a pattern, which can have `*` at either end.

@@ -29,8 +29,8 @@ const SERVE: &str = "\
 Accepts calls to the APIs of OpenAI, Anthropic and Google, replaces their credentials with the live
 token of a route, and streams request and response. The same port serves plain HTTP, TLS and a
 forward proxy. The header `x-evermint-route: NAME` or the path prefix `/route/NAME/` selects the
-route. Without either, the agent uses the first route that supports the call's protocol, starting
-with inference.local.
+route. Without either, the agent uses the route of the requested model, or else the first route
+that supports the call's protocol, starting with inference.local.
 
 Examples:
   evermint agent serve --sandbox agent-1

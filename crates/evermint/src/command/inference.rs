@@ -1,19 +1,28 @@
 //! `evermint inference …`
 
+use std::path::PathBuf;
+
 use anyhow::Result;
+use clap::builder::FalseyValueParser;
 use clap::{Args, Subcommand};
 use evermint_proto::v1;
 
-use super::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
+use super::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all, route_check};
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::out::note;
+use crate::value::read_file;
 
 const SET_EXAMPLES: &str = "\
+A request that names the model of a route uses that route; any other name goes to inference.local.
+
+The command checks the route by one small call from this machine, with the provider's live token and
+through HTTPS_PROXY if it is set. A failed check is a warning: the route is set anyway.
+
 Examples:
-  evermint inference set --provider vertex --model gemini-2.5-pro
+  evermint inference set --provider vertex --model gemini-3.8-flash
   evermint inference set fast.local --provider openai --credential-key OPENAI_API_KEY \\
-      --model gpt-5-mini --timeout 60s";
+      --model gpt-5.6-luna --timeout 60s";
 
 /// Name of the default route.
 const LOCAL: &str = "inference.local";
@@ -56,6 +65,12 @@ pub struct InferenceSetArgs {
     /// Time limit of one call, in whole seconds; the sandbox decides if not given.
     #[arg(long, value_name = "TIME")]
     timeout: Option<Time>,
+    /// Do not check the route by a call to its model.
+    #[arg(long, alias = "no-verify", env = "EVERMINT_NO_CHECK", value_parser = FalseyValueParser::new())]
+    no_check: bool,
+    /// Certificate authorities of the upstream in PEM for the check, in addition to the system's.
+    #[arg(long, value_name = "FILE")]
+    upstream_ca: Option<PathBuf>,
 }
 
 impl InferenceCommand {
@@ -73,6 +88,7 @@ impl InferenceCommand {
 }
 
 async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
+    let authorities = args.upstream_ca.as_deref().map(read_file).transpose()?;
     let (name, provider) = (args.name, args.provider);
     let request = v1::SetRouteRequest {
         workspace: client.workspace.clone(),
@@ -90,6 +106,9 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
             "warning: calls cannot use the route yet: {}; `evermint provider update {provider}` adds settings (--config) and credentials",
             answer.problem
         ));
+    } else if !args.no_check {
+        let authorities = authorities.unwrap_or_default();
+        return route_check::report(&name, authorities.as_bytes(), client).await;
     }
     Ok(())
 }

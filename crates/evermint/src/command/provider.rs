@@ -23,7 +23,7 @@ pub const EXAMPLES: &str = "\
 Examples:
   Vertex AI, by the key file of a service account:
     evermint provider create my-vertex --type vertex --credential GOOGLE_SERVICE_ACCOUNT_JSON=@sa.json
-    evermint inference set --provider my-vertex --model claude-3-7-sonnet
+    evermint inference set --provider my-vertex --model claude-sonnet-5-5
   An API key:
     evermint provider create openai --type openai --credential OPENAI_API_KEY=@key.txt
   The status of its refresh:

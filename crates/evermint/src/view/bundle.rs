@@ -26,11 +26,17 @@ fn route(r: &v1::ResolvedRoute, _: &Page) -> Row {
 }
 
 fn upstream(r: &v1::ResolvedRoute, _: &Page) -> Row {
+    let mut protocols: Vec<&str> = r.protocols.iter().map(String::as_str).collect();
+    for further in evermint_agent::further_protocols(&r.base_url, &r.provider_type) {
+        if !protocols.contains(further) {
+            protocols.push(further);
+        }
+    }
     vec![
         ("ROUTE", r.name.as_str().into()),
         ("UPSTREAM", text_cell(&r.base_url)),
         ("AUTH", auth(r.auth.as_ref())),
-        ("PROTOCOLS", text_cell(&r.protocols.join(", "))),
+        ("PROTOCOLS", text_cell(&protocols.join(", "))),
     ]
 }
 

@@ -49,7 +49,7 @@ mod tests {
         let route = v1::Route {
             name: "inference.local".into(),
             provider: "vertex".into(),
-            model: "gemini-2.5-pro".into(),
+            model: "the-large-model".into(),
             version: 1,
             ..Default::default()
         };
@@ -59,8 +59,8 @@ mod tests {
         };
         assert_eq!(
             shown(&many),
-            "NAME             PROVIDER  CREDENTIAL  MODEL           TIMEOUT  VERSION\n\
-             inference.local  vertex    (first)     gemini-2.5-pro  -        1\n"
+            "NAME             PROVIDER  CREDENTIAL  MODEL            TIMEOUT  VERSION\n\
+             inference.local  vertex    (first)     the-large-model  -        1\n"
         );
     }
 }

@@ -24,8 +24,11 @@ pub(crate) fn shell(dir: &std::path::Path, environment: &[(&str, String)]) -> Co
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap());
     let mut shell = Command::new("sh");
-    for (name, _) in program.get_envs() {
-        shell.env_remove(name);
+    for (name, value) in program.get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
     }
     shell
         .env("PATH", path)

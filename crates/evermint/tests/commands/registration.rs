@@ -90,7 +90,7 @@ async fn three_commands_lead_from_a_key_file_to_a_live_token() {
         "--provider",
         "my-vertex",
         "--model",
-        "claude-3-7-sonnet",
+        "claude-sonnet-5-5",
     ]);
     assert_eq!(set.err, "", "{set:#?}");
     let bundle = site.json(&["sandbox", "bundle", "agent-1", "--reveal"]);

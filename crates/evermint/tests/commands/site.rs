@@ -203,6 +203,8 @@ pub(crate) fn program() -> Command {
             command.env_remove(name);
         }
     }
+    // `inference set` must not call a real API.
+    command.env("EVERMINT_NO_CHECK", "true");
     command
 }
 

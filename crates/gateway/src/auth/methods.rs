@@ -57,6 +57,8 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Inference/GetRoute", Operator(Reader), "inference:read", Workspace),
     row("/evermint.v1.Inference/ListRoutes", Operator(Reader), "inference:read", Workspace),
     row("/evermint.v1.Inference/DeleteRoute", Operator(Editor), "inference:write", Workspace),
+    // The response contains a live token, as a bundle does.
+    row("/evermint.v1.Inference/ResolveRoute", Operator(Editor), "sandbox:write", Workspace),
 
     row("/evermint.v1.Sandboxes/CreateSandbox", Operator(Editor), "sandbox:write", Workspace),
     row("/evermint.v1.Sandboxes/GetSandbox", Operator(Reader), "sandbox:read", Workspace),

@@ -228,24 +228,10 @@ fn assemble(
             });
             empty_upstream(input)
         });
-        let key = input.credential.as_ref().map(|c| c.id.key.to_string());
         v1::ResolvedRoute {
-            name: input.route.name.to_string(),
-            provider: input.provider.name.to_string(),
-            provider_type: input.provider.kind.to_string(),
-            config: input.provider.config.clone(),
-            model: upstream.model,
-            timeout_secs: input.route.timeout_secs,
-            credential_key: key.unwrap_or_default(),
             token,
             unavailable,
-            base_url: upstream.base_url,
-            protocols: upstream.protocols,
-            auth: Some(encode::auth(&upstream.auth)),
-            model_in_path: upstream.model_in_path,
-            request_path_override: upstream.request_path,
-            headers: upstream.headers,
-            passthrough_headers: upstream.passthrough_headers,
+            ..resolved(input, upstream)
         }
     });
     let routes = routes.collect();
@@ -275,8 +261,31 @@ fn assemble(
     }
 }
 
+/// A route with its upstream, without the token.
+pub(crate) fn resolved(input: &RouteInput, upstream: Upstream) -> v1::ResolvedRoute {
+    let key = input.credential.as_ref().map(|c| c.id.key.to_string());
+    v1::ResolvedRoute {
+        name: input.route.name.to_string(),
+        provider: input.provider.name.to_string(),
+        provider_type: input.provider.kind.to_string(),
+        config: input.provider.config.clone(),
+        model: upstream.model,
+        timeout_secs: input.route.timeout_secs,
+        credential_key: key.unwrap_or_default(),
+        base_url: upstream.base_url,
+        fallback_base_url: upstream.fallback_base_url,
+        protocols: upstream.protocols,
+        auth: Some(encode::auth(&upstream.auth)),
+        model_in_path: upstream.model_in_path,
+        request_path_override: upstream.request_path,
+        headers: upstream.headers,
+        passthrough_headers: upstream.passthrough_headers,
+        ..v1::ResolvedRoute::default()
+    }
+}
+
 /// The upstream of a route. Without a profile, the provider's `base_url` counts.
-fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstream> {
+pub(crate) fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstream> {
     let provider = &input.provider;
     let profile = catalog.profile_for(&provider.kind, input.profile.as_deref());
     let key = input.credential.as_ref().map(|c| &c.id.key);

@@ -194,6 +194,11 @@ impl GoogleFile {
         }
     }
 
+    /// The project that Google's libraries name in the header `x-goog-user-project`.
+    pub(crate) fn quota_project(&self) -> Option<String> {
+        self.quota_project_id.clone()
+    }
+
     pub(crate) fn project(self) -> Option<String> {
         self.project_id.or(self.quota_project_id)
     }

@@ -82,8 +82,11 @@ impl Sorted {
             for name in material.names(self.served.keys()) {
                 if let Some(given) = self.served.remove(&name) {
                     let file = GoogleFile::read(&plain_text(given.text()));
+                    if let Some(project) = file.as_ref().and_then(GoogleFile::quota_project) {
+                        self.set_project(profile, "quota_project_id", project);
+                    }
                     if let Some(project) = file.and_then(GoogleFile::project) {
-                        self.set_project(profile, project);
+                        self.set_project(profile, "project_id", project);
                     }
                     let field = ("credentials", name.as_str());
                     material.put(validator, field, given.text(), given.expires_at);
@@ -120,10 +123,10 @@ impl Sorted {
             .find_map(|file| file.strategy())
     }
 
-    /// Sets the project from a key file, unless there is one.
-    fn set_project(&mut self, profile: &Profile, project: String) {
+    /// Sets a project from a key file, unless the setting has a value.
+    fn set_project(&mut self, profile: &Profile, setting: &str, project: String) {
         let mut keys = profile.config.iter();
-        let Some(key) = keys.find(|key| key.is_called("project_id")) else {
+        let Some(key) = keys.find(|key| key.is_called(setting)) else {
             return;
         };
         let is_given = self.settings.keys().any(|name| key.is_called(name));

@@ -2,16 +2,20 @@
 
 use std::sync::Arc;
 
+use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
 use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
+use evermint_proto::v1;
 
+use super::live_tokens::TokenName;
 use super::page::{List, PageRequest};
 use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
+use crate::bundle::build;
 use crate::error::{self, Error};
 
 /// A route to set.
@@ -89,6 +93,42 @@ impl Operations {
         let route = state.routes.get(&key).cloned();
         let route = route.ok_or_else(|| error::not_found(Kind::Route, &key.1))?;
         Ok((state, route))
+    }
+
+    /// Returns a route as sandboxes get it, with its live token. Without an upstream, its base URL is empty.
+    pub(crate) async fn resolve_route(
+        self: &Arc<Self>,
+        call: &Call,
+        workspace: Workspace,
+        name: Name,
+    ) -> Result<v1::ResolvedRoute, Error> {
+        call.require(Role::Editor, &workspace)?;
+        let (state, route) = self.route(call, workspace.clone(), name, true).await?;
+        let input = RouteInput::of(&state, &route);
+        let input = input.ok_or_else(|| error::not_found(Kind::Route, &route.name))?;
+        let credential = input.credential.as_ref();
+        let lacking = || error::not_found(Kind::Credential, &input.provider.name);
+        let name = TokenName {
+            workspace: Some(workspace),
+            provider: Some(input.provider.name.clone()),
+            key: Some(credential.ok_or_else(lacking)?.id.key.clone()),
+        };
+        self.replica.prepare_read().await?;
+        let live = Box::pin(self.live_token(call, &name)).await?;
+        let values = live
+            .values
+            .iter()
+            .filter_map(|(key, value)| Some((key.to_string(), value.expose_str()?.to_owned())));
+        let token = v1::Token {
+            values: values.collect(),
+            expires_at_ms: None,
+            generation: live.generation.0,
+        };
+        let upstream = build::upstream(&input, &self.ports.catalog).unwrap_or_default();
+        Ok(v1::ResolvedRoute {
+            token: Some(token),
+            ..build::resolved(&input, upstream)
+        })
     }
 
     /// Lists the routes of a workspace by name.

@@ -204,6 +204,9 @@ const ACTS: &[Act] = &[
     act("Inference/DeleteRoute", Editor, &[Change], |now| {
         named(now, "spare")
     }),
+    act("Inference/ResolveRoute", Editor, &[ReturnSecret], |now| {
+        named(now, "spare")
+    }),
     act("Sandboxes/CreateSandbox", Editor, &[Change], |now| {
         sandbox(now, &format!("s{}", now.n))
     }),

@@ -203,8 +203,8 @@ async fn a_route_is_named_or_the_first_that_speaks_the_protocol() {
         ("/v1/messages", None, Ok("a")),
         (CHAT, Some("a"), Err(404)),
         (CHAT, Some("none"), Err(404)),
-        ("/v1/embeddings", None, Err(503)),
-        ("/v1/files", None, Err(404)),
+        ("/v1/embeddings", None, Err(400)),
+        ("/v1/organization/projects", None, Err(404)),
     ] {
         let headers: Vec<_> = named
             .map(|name| ("x-evermint-route", name))

@@ -490,7 +490,13 @@ fn shown(site: &mut Site) {
         "--provider=user",
         "--provider=vertex",
     ]);
-    site.done(&["inference", "set", "--provider=vertex", "--model=m"]);
+    site.done(&[
+        "inference",
+        "set",
+        "--provider=vertex",
+        "--model=m",
+        "--no-check",
+    ]);
     for format in ["table", "json", "yaml"] {
         for args in [
             &["provider", "list"][..],

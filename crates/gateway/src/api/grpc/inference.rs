@@ -65,6 +65,18 @@ impl Inference for Services {
         }))
     }
 
+    async fn resolve_route(
+        &self,
+        request: Request<v1::ResolveRouteRequest>,
+    ) -> Result<Response<v1::ResolveRouteResponse>, Status> {
+        let (call, request) = open(request)?;
+        let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
+        let route = self.operations.resolve_route(&call, workspace, name);
+        Ok(Response::new(v1::ResolveRouteResponse {
+            route: Some(route.await?),
+        }))
+    }
+
     async fn list_routes(
         &self,
         request: Request<v1::ListRoutesRequest>,
