@@ -23,12 +23,14 @@ use tokio::net::TcpListener;
 use crate::measure::{Sample, closed_loop, median, ms, say};
 
 const PATH: &str = "/v1/chat/completions";
+/// Long enough for the agent to look for it in responses.
+pub(crate) const TOKEN: &str = "live-0123456789abcdefghijklmnopqrstuvwxyz-0123456789";
 const BODY: &str = r#"{"model":"mine","messages":[{"role":"user","content":"hi"}]}"#;
 
 pub(crate) async fn run(step: Duration, rounds: usize) -> anyhow::Result<()> {
     let api = Api::checking(Arc::new(|_| async { Ok(()) }.boxed())).await;
     let gateway = Gateway::start().await;
-    let live = token("API_TOKEN", "live", 1, None);
+    let live = token("API_TOKEN", TOKEN, 1, None);
     let routes = vec![route("inference.local", &api.url(), live)];
     gateway.serve(bundle(1, routes, Vec::new()));
     let agent = Running::start(&gateway, Config::default()).await;

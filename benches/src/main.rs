@@ -14,6 +14,7 @@ mod process;
 mod reads;
 mod sandbox;
 mod soak;
+mod streams;
 mod tokens;
 mod watchers;
 mod writes;
@@ -79,7 +80,7 @@ enum Which {
     Outage,
     /// The size of the store and the memory over an hour of mints.
     Soak,
-    /// Calls through the agent, beside calls to the API itself and through a bare proxy.
+    /// Calls through the agent, beside calls to the API itself and through a bare proxy, and its memory with large bodies.
     Calls,
 }
 
@@ -106,6 +107,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let repeated = (Duration::from_secs(args.seconds), args.rounds);
     if wanted(Which::Calls) {
         calls::run(repeated.0, repeated.1).await?;
+        streams::run().await?;
     }
     if wanted(Which::Writes) || wanted(Which::Failover) {
         let mut etcd = Cluster::etcd().await?;

@@ -48,8 +48,17 @@ impl Process {
 
     /// Memory in use, in bytes.
     pub(crate) fn memory(&self) -> anyhow::Result<u64> {
+        self.size("VmRSS:")
+    }
+
+    /// The most memory that was in use so far, in bytes.
+    pub(crate) fn peak_memory(&self) -> anyhow::Result<u64> {
+        self.size("VmHWM:")
+    }
+
+    fn size(&self, name: &str) -> anyhow::Result<u64> {
         let status = fs::read_to_string(format!("/proc/{}/status", self.0.id()))?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
         let kib = line.and_then(|line| line.trim().strip_suffix(" kB"));
         Ok(kib.context("a size")?.parse::<u64>()? * 1024)
     }

@@ -22,6 +22,7 @@ use crate::names;
 use crate::rejected_token::RejectedTokens;
 use crate::server::{AgentServer, ConnectionKind};
 use crate::state::AgentState;
+use crate::tasks::Tasks;
 use crate::upstream::UpstreamClient;
 
 /// A running agent. Stop it with [`Agent::shutdown`]; otherwise it ends with its runtime.
@@ -69,6 +70,7 @@ impl Agent {
             destinations,
             rejected_tokens: RejectedTokens::new(config.limits.rotation, metrics.reported.clone()),
             working_attempts: WorkingAttempts::default(),
+            tasks: Tasks::default(),
             metrics,
             spans: config.spans,
         });

@@ -1,18 +1,17 @@
-//! Request and response bodies, streamed frame by frame with backpressure.
+//! Request bodies, streamed frame by frame with backpressure.
 
+use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Bytes, BytesMut};
-use http::Response;
+use http::HeaderMap;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
-use tokio::time::{Instant, Sleep, sleep, sleep_until};
-
-use crate::strip;
 
 pub(crate) use evermint_client::BoxError;
 
@@ -26,6 +25,17 @@ pub(crate) fn full(content: impl Into<Bytes>) -> Body {
     Full::new(content.into())
         .map_err(|never| match never {})
         .boxed_unsync()
+}
+
+/// The size of a body with `more` bytes in front of it.
+pub(crate) fn longer(hint: &SizeHint, more: usize) -> SizeHint {
+    let length = hint.lower().saturating_add(more as u64);
+    let mut longer = SizeHint::new();
+    match hint.exact() {
+        Some(_) => longer.set_exact(length),
+        None => longer.set_lower(length),
+    }
+    longer
 }
 
 /// Why a body could not be read.
@@ -57,111 +67,208 @@ pub(crate) async fn read(mut body: Incoming, max: usize) -> Result<Bytes, BodyEr
     Ok(read.freeze())
 }
 
-/// A request body, buffered for a retry if it is small.
+/// A request body that can be sent again, unless much of it was sent already.
 pub(crate) enum OutgoingBody {
-    /// Buffered: can be sent any number of times.
+    /// In memory: can be sent any number of times.
     Again(Bytes),
-    /// A stream: can be sent once; `None` afterwards.
-    Once(Option<Body>),
+    /// Passed on as it arrives.
+    Streamed(Recording),
 }
 
 impl OutgoingBody {
-    /// Buffers a body whose length is known and at most `max`; streams any other.
+    /// Streams `body`, and records up to `max` bytes for another attempt.
+    pub(crate) fn of(body: Incoming, max: usize) -> Self {
+        if body.is_end_stream() {
+            return Self::Again(Bytes::new());
+        }
+        let fits = body.size_hint().lower() <= max as u64;
+        Self::Streamed(Recording(Arc::new(Mutex::new(Recorded {
+            source: body,
+            ended: false,
+            data: Some(Vec::new()),
+            trailers: None,
+            max: if fits { max } else { 0 },
+            reader: 0,
+            waker: None,
+        }))))
+    }
+
+    /// Waits for all data before the first attempt. `None` if it is too much to record; it can still be sent.
     ///
     /// # Errors
     /// [`BodyError::Broken`].
-    pub(crate) async fn of(body: Incoming, max: usize) -> Result<Self, BodyError> {
-        let known = body.size_hint().exact().filter(|n| *n <= max as u64);
-        Ok(match known {
-            Some(_) => Self::Again(read(body, max).await?),
-            None => Self::Once(Some(body.map_err(BoxError::from).boxed_unsync())),
-        })
+    pub(crate) async fn whole(&mut self) -> Result<Option<Bytes>, BodyError> {
+        let recording = match self {
+            Self::Again(bytes) => return Ok(Some(bytes.clone())),
+            Self::Streamed(recording) => &*recording,
+        };
+        poll_fn(|cx| lock(&recording.0).poll_whole(cx)).await?;
+        let mut recorded = lock(&recording.0);
+        if !recorded.ended {
+            return Ok(None);
+        }
+        // Both would change the framing of a body in memory.
+        if recorded.trailers.is_some() || recorded.data.as_ref().is_some_and(Vec::is_empty) {
+            return Ok(recorded.data.clone().map(Bytes::from));
+        }
+        let whole = Bytes::from(recorded.data.take().unwrap_or_default());
+        drop(recorded);
+        *self = Self::Again(whole.clone());
+        Ok(Some(whole))
     }
 
-    /// The body to send; `None` if it cannot be sent again.
-    pub(crate) fn take(&mut self) -> Option<Body> {
+    /// The body from its beginning; `None` if it cannot be sent again.
+    pub(crate) fn take(&self) -> Option<Body> {
         match self {
             Self::Again(bytes) if bytes.is_empty() => Some(empty()),
             Self::Again(bytes) => Some(full(bytes.clone())),
-            Self::Once(body) => body.take(),
+            Self::Streamed(recording) => recording.replay(),
         }
     }
 
-    /// Whether [`Self::take`] returns a body.
-    pub(crate) fn is_left(&self) -> bool {
-        !matches!(self, Self::Once(None))
+    pub(crate) fn streamed(&self) -> Option<&Recording> {
+        match self {
+            Self::Again(_) => None,
+            Self::Streamed(recording) => Some(recording),
+        }
     }
 }
 
-/// A response body with an idle timeout and a deadline. `kept` is dropped with the body.
-pub(crate) struct TimedBody<K> {
-    body: Incoming,
-    idle: Duration,
-    silence: Option<Pin<Box<Sleep>>>,
-    end: Pin<Box<Sleep>>,
-    _kept: K,
+/// A program's body, and what the attempts so far have read of it.
+pub(crate) struct Recording(Arc<Mutex<Recorded>>);
+
+struct Recorded {
+    source: Incoming,
+    ended: bool,
+    /// `None` once the body cannot be sent again.
+    data: Option<Vec<u8>>,
+    trailers: Option<HeaderMap>,
+    /// Maximum size of `data` in bytes.
+    max: usize,
+    /// The number of the only [`Replay`] that may read from `source`.
+    reader: u32,
+    /// Wakes that reader.
+    waker: Option<Waker>,
 }
 
-/// The timeouts of a response body.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ResponseTimeout {
-    #[error("the upstream sent nothing for {0:?}")]
-    Silent(Duration),
-    #[error("the call exceeded its time limit")]
-    Overdue,
-}
+impl Recording {
+    /// Whether all that was read so far is recorded, so that the body can be sent again.
+    pub(crate) fn is_complete(&self) -> bool {
+        lock(&self.0).data.is_some()
+    }
 
-impl<K> TimedBody<K> {
-    /// An upstream's response for the caller, without hop-by-hop headers.
-    pub(crate) fn response(
-        answer: Response<Incoming>,
-        idle: Duration,
-        deadline: Instant,
-        kept: K,
-    ) -> Response<Self> {
-        let (head, body) = answer.into_parts();
-        let mut response = Response::new(Self {
-            body,
-            idle,
-            silence: None,
-            end: Box::pin(sleep_until(deadline)),
-            _kept: kept,
-        });
-        *response.status_mut() = head.status;
-        *response.headers_mut() = head.headers;
-        strip::hop_by_hop(response.headers_mut());
-        response
+    /// Ends the running attempt if the body can be sent again. Returns whether it can.
+    pub(crate) fn rewind(&self) -> bool {
+        let mut recorded = lock(&self.0);
+        if recorded.data.is_none() {
+            return false;
+        }
+        recorded.reader += 1;
+        if let Some(waker) = recorded.waker.take() {
+            waker.wake();
+        }
+        true
+    }
+
+    fn replay(&self) -> Option<Body> {
+        self.rewind().then_some(())?;
+        let recorded = lock(&self.0);
+        let data = recorded.data.clone().filter(|data| !data.is_empty());
+        let data = data.map(|data| Frame::data(data.into()));
+        let trailers = recorded.trailers.clone().map(Frame::trailers);
+        let replay = Replay {
+            recorded: Arc::clone(&self.0),
+            number: recorded.reader,
+            ahead: data.into_iter().chain(trailers).collect(),
+        };
+        Some(replay.boxed_unsync())
     }
 }
 
-impl<K: Unpin> HttpBody for TimedBody<K> {
+impl Drop for Recording {
+    /// No attempt follows, and the last one may stream for hours.
+    fn drop(&mut self) {
+        lock(&self.0).data = None;
+    }
+}
+
+impl Recorded {
+    fn poll_source(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Option<Frame<Bytes>>, hyper::Error>> {
+        if self.ended {
+            return Poll::Ready(Ok(None));
+        }
+        let frame = ready!(Pin::new(&mut self.source).poll_frame(cx)).transpose();
+        match (&frame, &mut self.data) {
+            (Ok(Some(frame)), Some(data)) => match frame.data_ref() {
+                Some(more) => data.extend_from_slice(more),
+                None => self.trailers = frame.trailers_ref().cloned(),
+            },
+            (Ok(Some(_)), None) => {}
+            (Ok(None), _) => self.ended = true,
+            (Err(_), _) => self.data = None,
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_full(&self) -> bool {
+        self.data.as_ref().is_none_or(|data| data.len() > self.max)
+    }
+
+    fn poll_whole(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BodyError>> {
+        while !self.ended && !self.is_full() {
+            ready!(self.poll_source(cx)).map_err(BodyError::Broken)?;
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+fn lock(recorded: &Mutex<Recorded>) -> MutexGuard<'_, Recorded> {
+    recorded.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The body of one attempt: the recorded part, then the rest as it arrives.
+struct Replay {
+    recorded: Arc<Mutex<Recorded>>,
+    number: u32,
+    ahead: VecDeque<Frame<Bytes>>,
+}
+
+impl HttpBody for Replay {
     type Data = Bytes;
     type Error = BoxError;
 
     fn poll_frame(
-        self: Pin<&mut Self>,
+        mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let this = self.get_mut();
-        if let Poll::Ready(frame) = Pin::new(&mut this.body).poll_frame(cx) {
-            // The idle time counts only while the caller reads: a slow reader is not the upstream's fault.
-            this.silence = None;
-            return Poll::Ready(frame.map(|f| f.map_err(BoxError::from)));
+        if let Some(frame) = self.ahead.pop_front() {
+            return Poll::Ready(Some(Ok(frame)));
         }
-        if this.end.as_mut().poll(cx).is_ready() {
-            return Poll::Ready(Some(Err(ResponseTimeout::Overdue.into())));
+        let mut recorded = lock(&self.recorded);
+        if recorded.reader != self.number {
+            return Poll::Ready(Some(Err("another attempt sends the body".into())));
         }
-        let idle = this.idle;
-        let silence = this.silence.get_or_insert_with(|| Box::pin(sleep(idle)));
-        ready!(silence.as_mut().poll(cx));
-        Poll::Ready(Some(Err(ResponseTimeout::Silent(idle).into())))
+        let Poll::Ready(frame) = recorded.poll_source(cx) else {
+            recorded.waker = Some(cx.waker().clone());
+            return Poll::Pending;
+        };
+        if recorded.is_full() {
+            recorded.data = None;
+        }
+        Poll::Ready(frame.map_err(BoxError::from).transpose())
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+        let recorded = lock(&self.recorded);
+        self.ahead.is_empty() && recorded.reader == self.number && recorded.source.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+        let ahead = self.ahead.iter().filter_map(Frame::data_ref);
+        let rest = lock(&self.recorded).source.size_hint();
+        longer(&rest, ahead.map(Bytes::len).sum())
     }
 }

@@ -8,17 +8,18 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use evermint_core::secret::Secret;
 use evermint_metrics::IntCounter;
-use http::header::{ACCEPT_ENCODING, AUTHORIZATION};
-use http::{HeaderValue, Request, Response, StatusCode};
-use http_body::{Body as HttpBody, Frame};
+use http::header::{ACCEPT_ENCODING, AUTHORIZATION, SEC_WEBSOCKET_EXTENSIONS};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt;
 use memchr::memmem;
 
-use crate::body::{Body, BoxError};
+use crate::body::{self, Body, BoxError};
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
 use crate::names;
 use crate::state::AgentState;
+use crate::time_limits::log_cut;
 
 /// Responses contain shorter values by chance, so the detector ignores them.
 const LENGTH_MIN: usize = 8;
@@ -31,6 +32,8 @@ pub(crate) struct EchoDetector {
     secrets: Vec<SentSecret>,
     host: String,
     treatment: EchoedTokens,
+    /// Whether secrets are overwritten instead.
+    masks: bool,
     echoed: IntCounter,
     /// The last bytes of the response so far that may be the beginning of a secret.
     beginning: Secret,
@@ -58,30 +61,79 @@ impl EchoDetector {
         if state.echoed_tokens == EchoedTokens::Block && !secrets.is_empty() {
             let identity = HeaderValue::from_static("identity");
             request.headers_mut().insert(ACCEPT_ENCODING, identity);
+            request.headers_mut().remove(SEC_WEBSOCKET_EXTENSIONS);
         }
         Self {
             secrets,
             host: request.uri().host().unwrap_or_default().to_owned(),
             treatment: state.echoed_tokens,
+            masks: false,
             echoed: state.metrics.echoed.clone(),
             beginning: Secret::new([]),
         }
+    }
+
+    pub(crate) fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Overwrites the secrets in the response with `*`, and lets the rest pass.
+    pub(crate) fn mask(&mut self) {
+        self.masks = true;
+    }
+
+    pub(crate) fn is_in(&self, text: &[u8]) -> bool {
+        let mut secrets = self.secrets.iter();
+        secrets.any(|(_, secret)| memmem::find(text, secret.expose()).is_some())
+    }
+
+    /// # Errors
+    /// The error response if a header contains a secret that has to be blocked.
+    pub(crate) fn check_headers(&mut self, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
+        self.check_fields(headers).map_err(|echoed| {
+            let text = echoed.to_string();
+            ErrorResponse::new(StatusCode::BAD_GATEWAY, "token-echoed", text)
+        })
+    }
+
+    fn check_fields(&mut self, fields: &mut HeaderMap) -> Result<(), EchoedToken> {
+        for value in fields.values_mut() {
+            if self.masks && self.is_in(value.as_bytes()) {
+                let masked = HeaderValue::from_maybe_shared(self.masked(value.as_bytes()));
+                *value = masked.expect("a header value may contain `*` anywhere");
+            }
+            self.find(value.as_bytes())?;
+        }
+        Ok(())
+    }
+
+    fn masked(&self, text: &[u8]) -> Bytes {
+        let mut masked = text.to_vec();
+        for (_, secret) in &self.secrets {
+            for at in memmem::find_iter(text, secret.expose()) {
+                masked[at..at + secret.len()].fill(b'*');
+            }
+        }
+        masked.into()
+    }
+
+    /// Whether bytes that may begin a secret wait for the next ones.
+    fn holds_back(&self) -> bool {
+        self.masks || self.treatment == EchoedTokens::Block
     }
 
     /// Checks the headers of the response now, and its body while the program reads it.
     ///
     /// # Errors
     /// The error response if a header contains a secret that has to be blocked.
-    pub(crate) fn watch<B>(mut self, response: Response<B>) -> Result<Response<Body>, ErrorResponse>
+    pub(crate) fn watch<B>(
+        mut self,
+        mut response: Response<B>,
+    ) -> Result<Response<Body>, ErrorResponse>
     where
         B: HttpBody<Data = Bytes, Error = BoxError> + Send + Unpin + 'static,
     {
-        for value in response.headers().values() {
-            self.find(value.as_bytes()).map_err(|echoed| {
-                let text = echoed.to_string();
-                ErrorResponse::new(StatusCode::BAD_GATEWAY, "token-echoed", text)
-            })?;
-        }
+        self.check_headers(response.headers_mut())?;
         Ok(response.map(|body| match self.secrets.is_empty() {
             true => body.boxed_unsync(),
             false => WatchedBody {
@@ -110,6 +162,10 @@ impl EchoDetector {
             );
             if self.treatment == EchoedTokens::Block {
                 let host = self.host.clone();
+                log_cut(
+                    &host,
+                    "it contains the live token; `--echoed-tokens report` lets it pass",
+                );
                 return Err(EchoedToken { credential, host });
             }
         }
@@ -120,28 +176,29 @@ impl EchoDetector {
     ///
     /// # Errors
     /// As [`Self::find`].
-    fn pass(&mut self, data: Bytes) -> Result<Bytes, EchoedToken> {
+    pub(crate) fn pass(&mut self, data: Bytes) -> Result<Bytes, EchoedToken> {
         let text = match self.beginning.is_empty() {
             true => data.clone(),
             false => [self.beginning.expose(), &data].concat().into(),
         };
+        let text = if self.masks { self.masked(&text) } else { text };
         self.find(&text)?;
         let secrets = self.secrets.iter();
         let unclear = secrets.map(|(_, secret)| beginning_at_end(&text, secret.expose()));
         let clear = text.len() - unclear.max().unwrap_or(0);
         self.beginning = Secret::new(&text[clear..]);
-        Ok(match self.treatment {
-            EchoedTokens::Report => data,
-            EchoedTokens::Block => text.slice(..clear),
+        Ok(match self.holds_back() {
+            false => data,
+            true => text.slice(..clear),
         })
     }
 
     /// Returns the bytes that the program did not get yet, after the end of the response.
-    fn rest(&mut self) -> Bytes {
+    pub(crate) fn rest(&mut self) -> Bytes {
         let rest = std::mem::replace(&mut self.beginning, Secret::new([]));
-        match self.treatment {
-            EchoedTokens::Report => Bytes::new(),
-            EchoedTokens::Block => Bytes::copy_from_slice(rest.expose()),
+        match self.holds_back() {
+            false => Bytes::new(),
+            true => Bytes::copy_from_slice(rest.expose()),
         }
     }
 }
@@ -174,6 +231,16 @@ struct WatchedBody<B> {
     trailers: Option<Frame<Bytes>>,
 }
 
+impl<B> WatchedBody<B> {
+    /// Number of bytes that were read and not passed on.
+    fn held(&self) -> usize {
+        match self.detector.holds_back() {
+            true => self.detector.beginning.len(),
+            false => 0,
+        }
+    }
+}
+
 impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBody<B> {
     type Data = Bytes;
     type Error = BoxError;
@@ -191,7 +258,10 @@ impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBo
             let is_last = frame.is_none();
             let data = match frame.map(Frame::into_data) {
                 Some(Ok(data)) => this.detector.pass(data)?,
-                Some(Err(trailers)) => {
+                Some(Err(mut trailers)) => {
+                    if let Some(fields) = trailers.trailers_mut() {
+                        this.detector.check_fields(fields)?;
+                    }
                     this.trailers = Some(trailers);
                     this.detector.rest()
                 }
@@ -204,6 +274,15 @@ impl<B: HttpBody<Data = Bytes, Error = BoxError> + Unpin> HttpBody for WatchedBo
                 return Poll::Ready(None);
             }
         }
+    }
+
+    // Without this, a response that is only a head gets an empty body, and gRPC looks for its status in trailers.
+    fn is_end_stream(&self) -> bool {
+        self.held() == 0 && self.trailers.is_none() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        body::longer(&self.body.size_hint(), self.held())
     }
 }
 
@@ -218,6 +297,7 @@ mod tests {
             secrets: vec![("API_TOKEN".to_owned(), Secret::from(TOKEN))],
             host: "api.example".to_owned(),
             treatment,
+            masks: false,
             echoed: crate::Metrics::default().echoed,
             beginning: Secret::new([]),
         }
@@ -251,6 +331,17 @@ mod tests {
             assert!(ended && text.starts_with(&got), "{length}: {got}");
             assert!(!got.contains("live"), "{length}: {got}");
             assert_eq!(blocking.echoed.get(), 1, "{length}");
+        }
+    }
+
+    #[test]
+    fn a_token_is_masked_across_chunks_of_any_length() {
+        let text = format!("bad {TOKEN}, {TOKEN}; ab-");
+        let expected = text.replace(TOKEN, &"*".repeat(TOKEN.len()));
+        for length in 1..=text.len() {
+            let mut masking = detector(EchoedTokens::Block);
+            masking.mask();
+            assert_eq!(send(&mut masking, &text, length), (expected.clone(), false));
         }
     }
 

@@ -3,7 +3,7 @@
 //! | request | destination | handling |
 //! | --- | --- | --- |
 //! | `CONNECT`, `http://…` | `inference.local` | served as an inference call |
-//! | `CONNECT` | a bound endpoint | the agent terminates TLS with a certificate of the local CA and resolves placeholders |
+//! | `CONNECT` | a bound endpoint | the agent terminates TLS with a certificate of the local CA and resolves placeholders; without TLS, as the next row |
 //! | `http://…` | a bound endpoint | placeholders are resolved on loopback; rejected elsewhere, because the secret would be sent without encryption |
 //! | `CONNECT` | any other | forwarded as a tunnel, or rejected, depending on the settings |
 //! | `http://…` | any other | forwarded if it contains no placeholder, or rejected, depending on the settings |
@@ -12,32 +12,28 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use evermint_client::{Binding, Credential, Snapshot};
-use evermint_metrics::Counted;
-use http::header::{CONTENT_LENGTH, EXPECT, HOST};
+use http::header::{CONTENT_TYPE, COOKIE, HOST};
+use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use percent_encoding::{CONTROLS, utf8_percent_encode};
 use serde_json::json;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout_at};
 
-use crate::body::{self, Body, TimedBody};
+use crate::body::{self, Body};
 use crate::ca::{OWN_HOSTS, host_of};
-use crate::call_span::CallSpan;
 use crate::config::Unbound;
 use crate::destination::NoConnection;
-use crate::echo::EchoDetector;
 use crate::error_response::{ErrorResponse, REASON, json_response};
-use crate::names;
-use crate::placeholder::{self, OriginalBody, ResolvedRequest};
-use crate::rejected_token::{RejectedToken, rejects_token};
+use crate::exchange::{Attempt, Exchange, is_grpc};
+use crate::placeholder::OriginalRequest;
 use crate::server::{AgentServer, ConnectionKind};
 use crate::state::AgentState;
-use crate::upstream::UpstreamFailure;
-use crate::{inference, strip, upstream};
+use crate::upstream::{Protocol, UpstreamFailure};
+use crate::{inference, names, strip};
 
 const UNREACHABLE: (StatusCode, &str) = (StatusCode::BAD_GATEWAY, "upstream-unreachable");
 
@@ -56,6 +52,11 @@ impl ProxyTarget {
             .filter(|port| *port > 0)?;
         let host = host_of(authority);
         (!host.is_empty()).then_some(Self { host, port })
+    }
+
+    /// Whether a URL with this authority and scheme leads here.
+    fn is(&self, authority: &Authority, scheme: &Scheme) -> bool {
+        Self::of(authority, Some(default_port(scheme))).as_ref() == Some(self)
     }
 
     fn is_inference(&self) -> bool {
@@ -93,11 +94,10 @@ pub(crate) async fn connect(server: &AgentServer, request: Request<Incoming>) ->
         return refuse(&bad("CONNECT needs a host and a port"));
     };
     if endpoint.is_inference() {
-        return open(server, request, endpoint, ConnectionKind::Inference);
+        return open(server, request, endpoint, |_, _| ConnectionKind::Inference);
     }
     if is_bound(&server.state, &endpoint) {
-        let kind = ConnectionKind::Bound(endpoint.clone());
-        return open(server, request, endpoint, kind);
+        return open(server, request, endpoint, ConnectionKind::Bound);
     }
     if server.state.unbound == Unbound::Refuse {
         return refuse(&unbound(&endpoint));
@@ -122,17 +122,17 @@ async fn pass_on(request: Request<Incoming>, mut upstream: TcpStream) {
     }
 }
 
-/// Terminates TLS and serves the requests in the tunnel.
+/// Serves the requests in the tunnel.
 fn open(
     server: &AgentServer,
     request: Request<Incoming>,
     endpoint: ProxyTarget,
-    kind: ConnectionKind,
+    kind: fn(ProxyTarget, Scheme) -> ConnectionKind,
 ) -> Response<Body> {
     let inside = server.clone();
     server.spawn(async move {
         if let Ok(upgraded) = hyper::upgrade::on(request).await {
-            Box::pin(inside.secure(TokioIo::new(upgraded), endpoint.host, kind)).await;
+            Box::pin(inside.tunnel(TokioIo::new(upgraded), endpoint, kind)).await;
         }
     });
     Response::new(body::empty())
@@ -150,15 +150,6 @@ pub(crate) async fn absolute(server: &AgentServer, request: Request<Incoming>) -
         return inference::serve(state, request).await;
     }
     if is_bound(state, &endpoint) {
-        if !endpoint.is_loopback() {
-            return refuse(&ErrorResponse::new(
-                StatusCode::FORBIDDEN,
-                "plain-text",
-                format!(
-                    "a credential is bound to {endpoint}, which is only sent with TLS: use https"
-                ),
-            ));
-        }
         return forward(state, &endpoint, Scheme::HTTP, None, request).await;
     }
     if state.unbound == Unbound::Refuse {
@@ -175,21 +166,19 @@ pub(crate) async fn absolute(server: &AgentServer, request: Request<Incoming>) -
 pub(crate) async fn bound(
     state: &Arc<AgentState>,
     endpoint: &ProxyTarget,
+    scheme: &Scheme,
     request: Request<Incoming>,
 ) -> Response<Body> {
     // Another host name at the same address may belong to somebody else.
-    let host = request.uri().authority().cloned().or_else(|| {
-        let host = request.headers().get(HOST)?.to_str().ok()?;
-        host.parse().ok()
-    });
-    let meant = host.and_then(|authority| ProxyTarget::of(&authority, Some(443)));
-    if meant.as_ref() != Some(endpoint) {
+    let host = request.uri().authority().cloned();
+    let host = host.or_else(|| authority(request.headers().get(HOST)?));
+    if !host.is_some_and(|host| endpoint.is(&host, scheme)) {
         return refuse(&bad(&format!("this tunnel leads only to {endpoint}")));
     }
-    forward(state, endpoint, Scheme::HTTPS, None, request).await
+    forward(state, endpoint, scheme.clone(), None, request).await
 }
 
-/// Forwards a request over `connection`, or over a pooled connection to `endpoint`.
+/// Forwards a request over `connection`, or over a pooled connection to a bound `endpoint`.
 async fn forward(
     state: &Arc<AgentState>,
     endpoint: &ProxyTarget,
@@ -197,7 +186,8 @@ async fn forward(
     connection: Option<TcpStream>,
     request: Request<Incoming>,
 ) -> Response<Body> {
-    let forwarded = Box::pin(exchange(state, endpoint, scheme, connection, request)).await;
+    let (head, body) = request.into_parts();
+    let forwarded = Box::pin(exchange(state, endpoint, scheme, connection, &head, body)).await;
     forwarded.unwrap_or_else(|error_response| {
         state.metrics.refused.inc();
         tracing::warn!(
@@ -206,7 +196,10 @@ async fn forward(
             { names::CAUSE } = error_response.message,
             "proxy request failed"
         );
-        refuse(&error_response)
+        match is_grpc(&head.headers) {
+            true => refuse_grpc(&error_response),
+            false => refuse(&error_response),
+        }
     })
 }
 
@@ -215,106 +208,110 @@ async fn exchange(
     endpoint: &ProxyTarget,
     scheme: Scheme,
     mut connection: Option<TcpStream>,
-    request: Request<Incoming>,
+    head: &Parts,
+    body: Incoming,
 ) -> Result<Response<Body>, ErrorResponse> {
-    let in_flight = Counted::new(&state.metrics.in_flight);
-    let deadline = Instant::now() + state.limits.call;
-    let (mut head, incoming) = request.into_parts();
-    strip::hop_by_hop(&mut head.headers);
-    strip::origin(&mut head.headers);
-    head.headers.remove(EXPECT);
-    let mut span = CallSpan::begin(state.spans.as_ref(), &head.method, &head.headers);
-    span.add_to(&mut head.headers);
-    let head = Request::from_parts(head, ());
-    let snapshot = state.client.snapshot();
-    let content = OriginalBody::read(&snapshot, endpoint, &head, incoming, &state.limits);
-    let mut content = timeout_at(deadline, content)
-        .await
-        .map_err(|_| bad("the body did not arrive in time"))??;
-    let mut was_refused = false;
-    let (answer, echoes) = loop {
+    let is_plain = scheme == Scheme::HTTP;
+    if is_plain && connection.is_none() && !endpoint.is_loopback() {
+        let text =
+            format!("a credential is bound to {endpoint}, which is only sent with TLS: use https");
+        return Err(ErrorResponse::new(
+            StatusCode::FORBIDDEN,
+            "plain-text",
+            text,
+        ));
+    }
+    // The upstream gets the program's version of HTTP, if it has that.
+    let protocol = match head.version {
+        Version::HTTP_2 if is_plain || is_grpc(&head.headers) => Protocol::Http2,
+        Version::HTTP_2 => Protocol::Negotiated,
+        _ => Protocol::Http1,
+    };
+    let mut exchange = Exchange::begin(state, head, None);
+    let outgoing = outgoing(endpoint, scheme, head)?;
+    let reading = OriginalRequest::read(state, endpoint, outgoing, body);
+    let original = exchange.in_time(reading).await??;
+    let failed = |failure: &UpstreamFailure| {
+        let (status, reason) = UNREACHABLE;
+        ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
+    };
+    loop {
         let snapshot = state.client.snapshot();
-        let mut resolved = placeholder::resolve(&snapshot, endpoint, head.clone(), &mut content)?;
-        let secrets = std::mem::take(&mut resolved.secrets);
-        let token = resolved.any.then(|| bound_credential(&snapshot, endpoint));
-        let token = token.flatten();
+        let resolved = original.resolve(&snapshot, endpoint)?;
         if resolved.any {
             state.metrics.resolved.inc();
         }
-        let mut outgoing = outgoing(endpoint, &scheme, resolved)?;
-        let echoes = EchoDetector::new(state, &mut outgoing, secrets);
-        let used = token.map(|(credential, _)| (credential.provider(), credential.token()));
-        span.sent(outgoing.uri(), used);
-        let answer = match connection.take() {
-            Some(connection) => upstream::call_over(connection, outgoing, deadline).await,
-            None => state.upstream.call(outgoing, deadline).await,
+        let attempt = Attempt {
+            request: resolved.request,
+            protocol,
+            tokens: &resolved.tokens,
+            secrets: resolved.secrets,
+            streamed: original.streamed(),
+            connection: connection.take(),
         };
-        span.answered(answer.as_ref().ok());
-        let answer = answer.map_err(|failure| failed(endpoint, &failure))?;
-        let Some((token, binding)) = token else {
-            break (answer, echoes);
-        };
-        let status = answer.status();
-        let is_refused = rejects_token(status, answer.headers())
-            || binding.refused_statuses.contains(&status.as_u16());
-        if !is_refused {
-            break (answer, echoes);
+        if let Some(response) = exchange.send(attempt, failed).await? {
+            return Ok(response);
         }
-        state.metrics.unauthorized.inc();
-        let again = !was_refused && content.is_left();
-        was_refused = true;
-        let token = RejectedToken::of_credential(token);
-        let newer = state
-            .rejected_tokens
-            .newer(&state.client, &token, again, deadline);
-        if !(newer.await && again) {
-            break (answer, echoes);
-        }
-        state.metrics.retried.inc();
-    };
-    state.metrics.answered.inc();
-    let answer = TimedBody::response(answer, state.limits.idle, deadline, (in_flight, span));
-    echoes.watch(answer)
+    }
 }
 
-/// The credential that is bound to an endpoint. `None` if there are several: any of them may have been refused.
-fn bound_credential<'a>(
-    snapshot: &'a Snapshot,
-    endpoint: &ProxyTarget,
-) -> Option<(Credential<'a>, &'a Binding)> {
-    let credentials = snapshot.credentials();
-    let mut bound = credentials.filter_map(|credential| {
-        let binding = credential.endpoint(&endpoint.host, endpoint.port)?;
-        Some((credential, binding))
-    });
-    bound.next().filter(|_| bound.next().is_none())
-}
-
-/// The request to an endpoint.
+/// The head of the request to an endpoint, still with its placeholders.
 fn outgoing(
     endpoint: &ProxyTarget,
-    scheme: &Scheme,
-    resolved: ResolvedRequest,
-) -> Result<Request<Body>, ErrorResponse> {
-    let mut outgoing = resolved.head;
-    let path = outgoing.uri().path_and_query().cloned();
+    scheme: Scheme,
+    head: &Parts,
+) -> Result<Request<()>, ErrorResponse> {
+    let mut outgoing = Request::from_parts(head.clone(), ());
+    *outgoing.version_mut() = Version::HTTP_11;
+    let headers = outgoing.headers_mut();
+    strip::hop_by_hop(headers);
+    strip::for_agent(headers);
+    // `Host` keeps the program's spelling, but never names another endpoint.
+    let is_own = |host: &&HeaderValue| authority(host).is_some_and(|a| endpoint.is(&a, &scheme));
+    match head.headers.get(HOST).filter(is_own) {
+        Some(host) if head.version != Version::HTTP_2 => headers.insert(HOST, host.clone()),
+        _ => headers.remove(HOST),
+    };
+    if head.version == Version::HTTP_2 {
+        join_cookies(headers);
+    }
+    let named = endpoint.to_string();
+    let default_port = format!(":{}", default_port(&scheme));
+    let path = head.uri.path_and_query().cloned();
     *outgoing.uri_mut() = Uri::builder()
-        .scheme(scheme.clone())
-        .authority(endpoint.to_string())
+        .scheme(scheme)
+        .authority(named.strip_suffix(&default_port).unwrap_or(&named))
         .path_and_query(path.unwrap_or_else(|| PathAndQuery::from_static("/")))
         .build()
         .map_err(|_| bad("the URL is invalid"))?;
-    outgoing.headers_mut().remove(CONTENT_LENGTH);
-    *outgoing.version_mut() = Version::HTTP_11;
-    Ok(outgoing.map(|()| resolved.body))
+    Ok(outgoing)
 }
 
-fn failed(endpoint: &ProxyTarget, failure: &UpstreamFailure) -> ErrorResponse {
-    let (status, reason) = match failure {
-        UpstreamFailure::ResponseTimeout => (StatusCode::GATEWAY_TIMEOUT, "upstream-late"),
-        UpstreamFailure::Unreachable(_) | UpstreamFailure::Broken(_) => UNREACHABLE,
-    };
-    ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
+/// HTTP/2 may split `Cookie`, and HTTP/1.1 may not
+/// ([RFC 9113 §8.2.3](https://www.rfc-editor.org/rfc/rfc9113#section-8.2.3)).
+fn join_cookies(headers: &mut HeaderMap) {
+    let cookies: Vec<_> = headers
+        .get_all(COOKIE)
+        .iter()
+        .map(|c| c.as_bytes())
+        .collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
+}
+
+fn authority(host: &HeaderValue) -> Option<Authority> {
+    host.to_str()
+        .ok()
+        .filter(|host| !host.contains('@'))?
+        .parse()
+        .ok()
+}
+
+fn default_port(scheme: &Scheme) -> u16 {
+    if *scheme == Scheme::HTTP { 80 } else { 443 }
 }
 
 fn unconnected(endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
@@ -342,5 +339,26 @@ fn refuse(error_response: &ErrorResponse) -> Response<Body> {
     response
         .headers_mut()
         .insert(REASON, HeaderValue::from_static(error_response.reason));
+    response
+}
+
+/// An error as the [status](https://grpc.io/docs/guides/status-codes/) of a gRPC call. Clients show no other text.
+fn refuse_grpc(error_response: &ErrorResponse) -> Response<Body> {
+    let code = match error_response.status.as_u16() {
+        403 => 7,
+        408 | 504 => 4,
+        413 => 8,
+        400..500 => 3,
+        _ => 14,
+    };
+    let escaped = const { &CONTROLS.add(b'%') };
+    let message = utf8_percent_encode(&error_response.message, escaped).to_string();
+    let mut response = Response::new(body::empty());
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    headers.insert(REASON, HeaderValue::from_static(error_response.reason));
+    headers.insert("grpc-status", HeaderValue::from(code));
+    let message = message.parse().expect("it has only printable ASCII");
+    headers.insert("grpc-message", message);
     response
 }

@@ -1,4 +1,4 @@
-//! Tokens that an upstream rejected: reports each one once and waits for its replacement.
+//! Tokens that an upstream rejected: reports each one to the cluster and waits for its replacement.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -7,29 +7,12 @@ use std::time::Duration;
 use evermint_client::{Client, Credential, Report, Route, Token};
 use evermint_core::id::Generation;
 use evermint_metrics::IntCounter;
-use http::{HeaderMap, StatusCode};
 use tokio::time::{Instant, timeout_at};
 
 use crate::names;
 
-/// Whether a response rejects the token itself: status 401, or 403 with a header that says so (AWS, and APIs that follow
-/// [RFC 6750 §3.1](https://www.rfc-editor.org/rfc/rfc6750#section-3.1)). Another 403 is about permissions.
-pub(crate) fn rejects_token(status: StatusCode, headers: &HeaderMap) -> bool {
-    let says = |name: &str, words: &[&str]| {
-        let value = headers.get(name).and_then(|value| value.to_str().ok());
-        value.is_some_and(|value| words.iter().any(|word| value.contains(word)))
-    };
-    match status {
-        StatusCode::UNAUTHORIZED => true,
-        StatusCode::FORBIDDEN => {
-            says(
-                "x-amzn-errortype",
-                &["ExpiredToken", "InvalidSignature", "UnrecognizedClient"],
-            ) || says("www-authenticate", &["invalid_token"])
-        }
-        _ => false,
-    }
-}
+/// A token is reported again if an upstream still rejects it after this time: the cluster may mint by then.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A token that an upstream rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,9 +71,10 @@ pub(crate) struct RejectedTokens {
     reports: IntCounter,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 struct Reported {
     generation: u64,
+    at: Instant,
     /// Whether a new token is expected soon.
     replacement_expected: bool,
 }
@@ -104,24 +88,22 @@ impl RejectedTokens {
         }
     }
 
-    /// Reports a rejected token unless it was replaced or reported already. If `wait` is set, then
-    /// waits for a new token until the call's deadline, at most for the configured time. Returns
-    /// whether there is a new token.
+    /// Reports a rejected token unless it was replaced, then waits for a new token until the call's deadline, at most
+    /// for the configured time. Returns whether there is a new token.
     pub(crate) async fn newer(
         &self,
         client: &Client,
         token: &RejectedToken,
-        wait: bool,
-        deadline: Instant,
+        deadline: Option<Instant>,
     ) -> bool {
         let mut changes = client.subscribe();
         if token.is_replaced(client) {
             return true;
         }
-        if !self.report(client, token, deadline).await || !wait {
+        if !self.report(client, token, deadline).await {
             return token.is_replaced(client);
         }
-        let until = deadline.min(Instant::now() + self.bound);
+        let until = self.until(deadline);
         while !token.is_replaced(client) {
             if !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(_))) {
                 return token.is_replaced(client);
@@ -130,29 +112,47 @@ impl RejectedTokens {
         true
     }
 
-    /// Reports a rejected token once, within the call's deadline. Returns whether a new token is
+    /// Reports a rejected token unless that was just done, within the call's deadline. Returns whether a new token is
     /// expected soon.
-    async fn report(&self, client: &Client, token: &RejectedToken, deadline: Instant) -> bool {
+    pub(crate) async fn report(
+        &self,
+        client: &Client,
+        token: &RejectedToken,
+        deadline: Option<Instant>,
+    ) -> bool {
         let credential = (token.provider.clone(), token.key.clone());
-        let known = self.reported().get(&credential).copied();
-        let known = known.unwrap_or_default();
-        if known.generation >= token.generation {
-            return known.replacement_expected;
-        }
         let mut report = Reported {
             generation: token.generation,
+            at: Instant::now(),
             replacement_expected: true,
         };
-        self.reported().insert(credential.clone(), report);
-        self.reports.inc();
-        tracing::warn!(
-            { names::PROVIDER } = token.provider,
-            { names::GENERATION } = token.generation,
-            "an upstream rejected a token"
-        );
+        // No mint has made this value, and none replaces it.
+        if token.generation == 0 {
+            return false;
+        }
+        {
+            let mut reported = self.reported();
+            let known = reported.get(&credential);
+            let known = known.filter(|known| known.generation == token.generation);
+            match known {
+                Some(known) if known.at.elapsed() < REPORT_INTERVAL => {
+                    return known.replacement_expected;
+                }
+                Some(_) => {}
+                None => {
+                    self.reports.inc();
+                    tracing::warn!(
+                        { names::PROVIDER } = token.provider,
+                        { names::GENERATION } = token.generation,
+                        "an upstream rejected a token"
+                    );
+                }
+            }
+            reported.insert(credential.clone(), report);
+        }
         let generation = Generation(token.generation);
         let answer = client.report(&token.provider, &token.key, generation);
-        match timeout_at(deadline, answer).await {
+        match timeout_at(self.until(deadline), answer).await {
             Ok(Ok(Report::Due | Report::Superseded)) => {}
             Ok(Ok(Report::NotYet { .. } | Report::Stuck)) => {
                 report.replacement_expected = false;
@@ -160,57 +160,20 @@ impl RejectedTokens {
             }
             // The next call reports it again. A new token may arrive anyway.
             Ok(Err(_)) | Err(_) => {
-                self.reported().insert(credential, known);
+                self.reported().remove(&credential);
             }
         }
         report.replacement_expected
     }
 
+    /// The end of a wait that begins now.
+    fn until(&self, deadline: Option<Instant>) -> Instant {
+        let until = Instant::now() + self.bound;
+        deadline.map_or(until, |deadline| deadline.min(until))
+    }
+
     fn reported(&self) -> MutexGuard<'_, HashMap<(String, String), Reported>> {
         let reported = self.reported_tokens.lock();
         reported.unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_403_rejects_the_token_only_if_it_says_so() {
-        for (status, header, expected) in [
-            (401, ("x", ""), true),
-            (403, ("x", ""), false),
-            (
-                403,
-                ("x-amzn-errortype", "ExpiredTokenException:http://…"),
-                true,
-            ),
-            (403, ("x-amzn-errortype", "AccessDeniedException"), false),
-            (
-                403,
-                ("www-authenticate", "Bearer error=\"invalid_token\""),
-                true,
-            ),
-            (
-                403,
-                ("www-authenticate", "Bearer error=\"insufficient_scope\""),
-                false,
-            ),
-            (
-                500,
-                ("www-authenticate", "Bearer error=\"invalid_token\""),
-                false,
-            ),
-        ] {
-            let mut headers = HeaderMap::new();
-            headers.insert(header.0, header.1.replace('…', "").parse().unwrap());
-            let status = StatusCode::from_u16(status).unwrap();
-            assert_eq!(
-                rejects_token(status, &headers),
-                expected,
-                "{status} {header:?}"
-            );
-        }
     }
 }

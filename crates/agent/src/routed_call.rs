@@ -12,7 +12,7 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 
 use crate::attempts::Attempt;
-use crate::body::{self, Body, BodyError, OutgoingBody, full};
+use crate::body::{self, Body, BodyError, OutgoingBody, Recording, full};
 use crate::call::{Dialect, RoutableCall, decoded, model_in_path};
 use crate::error_response::ErrorResponse;
 use crate::json_object::JsonObject;
@@ -46,9 +46,13 @@ pub(crate) enum CallBody {
 
 impl CallBody {
     pub(crate) fn is_left(&self) -> bool {
+        self.streamed().is_none_or(Recording::is_complete)
+    }
+
+    pub(crate) fn streamed(&self) -> Option<&Recording> {
         match self {
-            Self::JsonObject { .. } => true,
-            Self::Raw(outgoing) => outgoing.is_left(),
+            Self::JsonObject { .. } => None,
+            Self::Raw(outgoing) => outgoing.streamed(),
         }
     }
 
@@ -73,8 +77,7 @@ impl CallBody {
                 true => limits.body_max,
                 false => limits.replay_max,
             };
-            let outgoing = OutgoingBody::of(body, kept).await.map_err(unread)?;
-            return Ok(Self::Raw(outgoing));
+            return Ok(Self::Raw(OutgoingBody::of(body, kept)));
         }
         if is_encoded {
             return Err(ErrorResponse::new(

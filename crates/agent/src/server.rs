@@ -5,25 +5,26 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::uri::Scheme;
 use http::{Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use crate::body::Body;
 use crate::ca::{HostCertificate, OWN_HOSTS, host_of, is_own_host};
 use crate::error_response::text;
 use crate::proxy::ProxyTarget;
 use crate::state::AgentState;
+use crate::upstream::{CONNECTION_WINDOW, HEADER_LIST_MAX, HEADERS_MAX};
 use crate::{inference, local, proxy};
 
 /// Maximum number of connections of both listeners together. More wait in the kernel's queue.
@@ -34,6 +35,8 @@ const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay after a failed `accept`, for example without free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Time between the pings that find a dead peer on the network.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 /// The host name of Google's metadata server.
 const METADATA: &str = "metadata.google.internal";
 /// The first byte of a TLS connection.
@@ -50,8 +53,8 @@ pub(crate) enum ConnectionKind {
     Local,
     /// Inside a tunnel to `inference.local`.
     Inference,
-    /// Inside a tunnel to an endpoint that a credential is bound to.
-    Bound(ProxyTarget),
+    /// Inside a tunnel to an endpoint that a credential is bound to, with or without TLS.
+    Bound(ProxyTarget, Scheme),
 }
 
 #[derive(Clone)]
@@ -60,10 +63,9 @@ pub(crate) struct AgentServer {
     pub(crate) local: Arc<local::LocalEndpoints>,
     /// Cancelled when no new requests are accepted.
     drain: CancellationToken,
-    /// Cancelled when running requests must stop.
-    stop: CancellationToken,
-    tasks: TaskTracker,
     connections: Arc<Semaphore>,
+    /// Whether the program is on another machine. One on this machine gets no pings: it may be paused, or busy.
+    is_remote: bool,
 }
 
 impl AgentServer {
@@ -72,8 +74,7 @@ impl AgentServer {
             state,
             local,
             drain: CancellationToken::new(),
-            stop: CancellationToken::new(),
-            tasks: TaskTracker::new(),
+            is_remote: false,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         }
     }
@@ -106,27 +107,18 @@ impl AgentServer {
 
     /// Runs a task until it ends or the server stops.
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let stop = self.stop.clone();
-        self.tasks.spawn(async move {
-            tokio::select! {
-                () = task => {}
-                () = stop.cancelled() => {}
-            }
-        });
+        self.state.tasks.spawn(task);
     }
 
     /// Accepts no new requests and waits up to `grace` for the running ones. Returns whether all of
     /// them ended in time.
     pub(crate) async fn shutdown(&self, grace: Duration) -> bool {
         self.drain.cancel();
-        self.tasks.close();
-        let drained = timeout(grace, self.tasks.wait()).await.is_ok();
-        self.stop.cancel();
-        self.tasks.wait().await;
-        drained
+        self.state.tasks.stop(grace).await
     }
 
-    async fn connection(self, stream: TcpStream, kind: ConnectionKind) {
+    async fn connection(mut self, stream: TcpStream, kind: ConnectionKind) {
+        self.is_remote = kind == ConnectionKind::ProxyOnNetwork;
         let mut first = [0];
         let peeked = tokio::select! {
             peeked = timeout(HELLO_TIMEOUT, stream.peek(&mut first)) => peeked,
@@ -144,8 +136,32 @@ impl AgentServer {
         }
     }
 
+    /// Serves the requests inside a tunnel to `endpoint`. Clients of WebSocket, and Node's `fetch`, also open a tunnel
+    /// for URLs without TLS.
+    pub(crate) async fn tunnel<S>(
+        self,
+        stream: S,
+        endpoint: ProxyTarget,
+        kind: fn(ProxyTarget, Scheme) -> ConnectionKind,
+    ) where
+        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    {
+        // After the first byte, reads bypass this buffer.
+        let mut stream = BufReader::with_capacity(1, stream);
+        let is_tls = match timeout(HELLO_TIMEOUT, stream.fill_buf()).await {
+            Ok(Ok([first, ..])) => *first == TLS,
+            _ => return,
+        };
+        if is_tls {
+            let host = endpoint.host.clone();
+            Box::pin(self.secure(stream, host, kind(endpoint, Scheme::HTTPS))).await;
+        } else {
+            Box::pin(self.requests(stream, kind(endpoint, Scheme::HTTP))).await;
+        }
+    }
+
     /// Accepts TLS with a certificate for `host`, then serves requests.
-    pub(crate) async fn secure<S>(self, stream: S, host: String, kind: ConnectionKind)
+    async fn secure<S>(self, stream: S, host: String, kind: ConnectionKind)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -167,25 +183,36 @@ impl AgentServer {
     }
 
     /// Serves the requests of a connection until it closes.
-    pub(crate) async fn requests<S>(self, stream: S, kind: ConnectionKind)
+    async fn requests<S>(self, stream: S, kind: ConnectionKind)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let drain = self.drain.clone();
+        let mut builder = auto::Builder::new(TokioExecutor::new());
+        // An upstream's response has its own date, or none.
+        let adds_date = kind == ConnectionKind::Local;
+        builder
+            .http1()
+            .timer(TokioTimer::new())
+            .header_read_timeout(HEADER_TIMEOUT)
+            .preserve_header_case(true)
+            .auto_date_header(adds_date);
+        // This limit costs an allocation for each request, and calls of models stay below the default of 100.
+        if matches!(kind, ConnectionKind::Bound(..)) {
+            builder.http1().max_headers(HEADERS_MAX);
+        }
+        builder
+            .http2()
+            .timer(TokioTimer::new())
+            .keep_alive_interval(self.is_remote.then_some(PING_INTERVAL))
+            .max_concurrent_streams(256)
+            .max_header_list_size(HEADER_LIST_MAX)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .auto_date_header(adds_date);
         let service = service_fn(move |request| {
             let (server, kind) = (self.clone(), kind.clone());
             async move { Ok::<_, Infallible>(Box::pin(server.answer(&kind, request)).await) }
         });
-        let mut builder = auto::Builder::new(TokioExecutor::new());
-        builder
-            .http1()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT);
-        builder
-            .http2()
-            .timer(TokioTimer::new())
-            .keep_alive_interval(Duration::from_secs(20))
-            .max_concurrent_streams(256);
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
         tokio::pin!(connection);
         // An aborted connection is not an error of the agent.
@@ -208,7 +235,9 @@ impl AgentServer {
         match kind {
             ConnectionKind::Local => self.local.serve(&self.state, &request),
             ConnectionKind::Inference => inference::serve(&self.state, request).await,
-            ConnectionKind::Bound(endpoint) => proxy::bound(&self.state, endpoint, request).await,
+            ConnectionKind::Bound(endpoint, scheme) => {
+                proxy::bound(&self.state, endpoint, scheme, request).await
+            }
             ConnectionKind::Proxy | ConnectionKind::ProxyOnNetwork => {
                 let absolute = is_for_a_proxy(&request);
                 if request.method() == Method::CONNECT {
@@ -241,6 +270,13 @@ fn is_from_web_page<B>(request: &Request<B>) -> bool {
             .and_then(|value| value.to_str().ok())
     };
     if header("sec-fetch-site").is_some_and(|site| site.ends_with("-site")) {
+        return true;
+    }
+    // Some browsers open a WebSocket without that header, and no same-origin policy applies to it.
+    if header("upgrade").is_some()
+        && let Some(origin) = header("origin")
+        && origin.split_once("://").map(|(_, host)| host) != header("host")
+    {
         return true;
     }
     let named = request.uri().authority().cloned();

@@ -10,6 +10,7 @@ use crate::config::{EchoedTokens, Unbound};
 use crate::destination::Destinations;
 use crate::metrics::Metrics;
 use crate::rejected_token::RejectedTokens;
+use crate::tasks::Tasks;
 use crate::upstream::{UpstreamClient, UpstreamLimits};
 
 pub(crate) struct AgentState {
@@ -22,6 +23,7 @@ pub(crate) struct AgentState {
     pub(crate) destinations: Destinations,
     pub(crate) rejected_tokens: RejectedTokens,
     pub(crate) working_attempts: WorkingAttempts,
+    pub(crate) tasks: Tasks,
     pub(crate) metrics: Metrics,
     /// Takes the spans of calls.
     pub(crate) spans: Option<mpsc::Sender<SpanData>>,

@@ -1,6 +1,6 @@
 //! Removes credentials of the caller and hop-by-hop headers from forwarded messages.
 
-use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, TE};
+use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, SEC_WEBSOCKET_PROTOCOL, TE};
 use http::{HeaderMap, HeaderValue};
 use percent_encoding::percent_decode_str;
 
@@ -68,6 +68,23 @@ pub(crate) fn credentials(headers: &mut HeaderMap, kept: &[String]) {
             || name_text.starts_with("x-amz-")
     };
     remove(headers, is_credential);
+    subprotocol_credentials(headers);
+}
+
+/// The WebSocket of browsers cannot set headers, so OpenAI's SDK offers its key as a subprotocol.
+fn subprotocol_credentials(headers: &mut HeaderMap) {
+    let offered = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
+    let offered = offered.filter_map(|value| value.to_str().ok());
+    let (keys, others): (Vec<_>, Vec<_>) = offered
+        .flat_map(|value| value.split(',').map(str::trim))
+        .partition(|name| name.starts_with("openai-insecure-api-key."));
+    if keys.is_empty() {
+        return;
+    }
+    match HeaderValue::try_from(others.join(", ")) {
+        Ok(others) if !others.is_empty() => headers.insert(SEC_WEBSOCKET_PROTOCOL, others),
+        _ => headers.remove(SEC_WEBSOCKET_PROTOCOL),
+    };
 }
 
 /// Removes credentials and the parameter `also` from a query. `None` if nothing is left.
@@ -121,8 +138,17 @@ pub(crate) fn origin(headers: &mut HeaderMap) {
         name == HOST
             || name == FORWARDED
             || name.as_str().starts_with("x-forwarded-")
-            || name.as_str().starts_with("x-evermint-")
+            || is_for_agent(name)
     });
+}
+
+/// Removes the headers that are meant for the agent.
+pub(crate) fn for_agent(headers: &mut HeaderMap) {
+    remove(headers, is_for_agent);
+}
+
+fn is_for_agent(name: &HeaderName) -> bool {
+    name.as_str().starts_with("x-evermint-")
 }
 
 fn remove(headers: &mut HeaderMap, unwanted: impl Fn(&HeaderName) -> bool) {
@@ -175,6 +201,14 @@ mod tests {
             credentials(&mut map, &[]);
             assert_eq!(map.contains_key(name), stays, "{name}");
         }
+    }
+
+    #[test]
+    fn a_key_among_the_subprotocols_of_a_websocket_does_not_go_on() {
+        let name = "sec-websocket-protocol";
+        let mut map = headers(&[(name, "realtime, openai-insecure-api-key.sk-1, other")]);
+        credentials(&mut map, &[]);
+        assert_eq!(map, headers(&[(name, "realtime, other")]));
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use evermint_core::credential::Verdict;
 use evermint_core::environment::Variable;
 use evermint_core::id::Generation;
+use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::profile::{Auth, binding::Binding};
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
@@ -20,6 +21,8 @@ pub(crate) struct BundleContent {
     pub(crate) bundle: v1::Bundle,
     pub(crate) routes: Vec<RouteContent>,
     pub(crate) credentials: Vec<CredentialContent>,
+    /// By the name of the provider.
+    pub(crate) refusals: BTreeMap<String, Vec<RefusalRule>>,
 }
 
 #[derive(Debug)]
@@ -80,7 +83,15 @@ impl BundleContent {
         });
         let plain = self.bundle.plain.iter();
         let plain = plain.map(|p| (p.key.as_str(), p.value.as_str()));
-        before.installed(self.bundle.environment_revision, given, plain)
+        let fields = self.credentials.iter().flat_map(|credential| {
+            let mut rules = self.bundle.api_rules.iter();
+            let rules = rules.find(|rules| rules.provider == credential.provider);
+            let variables = credential.variables.iter();
+            variables.filter_map(move |v| Some((v.key.as_str(), &rules?.token_fields[..])))
+        });
+        before
+            .installed(self.bundle.environment_revision, given, plain)
+            .with_token_fields(fields)
     }
 }
 
@@ -88,7 +99,12 @@ impl From<v1::Bundle> for BundleContent {
     fn from(mut bundle: v1::Bundle) -> Self {
         let routes = std::mem::take(&mut bundle.routes);
         let credentials = std::mem::take(&mut bundle.credentials);
+        let refusals = bundle.api_rules.iter().map(|rules| {
+            let refusals = rules.refusals.iter().filter_map(refusal);
+            (rules.provider.clone(), refusals.collect())
+        });
         Self {
+            refusals: refusals.collect(),
             bundle,
             routes: routes.into_iter().map(Into::into).collect(),
             credentials: credentials.into_iter().map(Into::into).collect(),
@@ -148,6 +164,17 @@ fn endpoint(endpoint: v1::EndpointBinding) -> Option<Binding> {
         path: endpoint.path,
         body_rewrite: endpoint.body_rewrite,
         refused_statuses: statuses.filter_map(|s| u16::try_from(s).ok()).collect(),
+    })
+}
+
+/// `None` if the status is invalid.
+fn refusal(rule: &v1::RefusalRule) -> Option<RefusalRule> {
+    Some(RefusalRule {
+        status: u16::try_from(rule.status).ok()?,
+        header: rule.header.clone(),
+        field: rule.field.clone(),
+        values: rule.values.clone(),
+        token_is_valid: rule.token_is_valid,
     })
 }
 

@@ -111,6 +111,7 @@ pub use content::Unavailable;
 pub use error::{Error, PermanentError};
 pub use evermint_clock::SystemClock;
 pub use evermint_core::environment::Variable;
+pub use evermint_core::profile::refusal::RefusalRule;
 pub use evermint_core::profile::{Auth, binding::Binding};
 pub use evermint_proto::v1::{PlainVariable, Problem};
 pub use metrics::Metrics;

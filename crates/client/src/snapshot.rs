@@ -9,6 +9,7 @@ use evermint_clock::SystemClock;
 use evermint_core::environment::Variable;
 use evermint_core::id::{Generation, Position};
 use evermint_core::port::Clock;
+use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::profile::{Auth, binding::Binding};
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
@@ -125,6 +126,12 @@ impl Snapshot {
     /// The credential of this key; keys are unique among the attached providers.
     pub fn credential(&self, key: &str) -> Option<Credential<'_>> {
         self.credentials().find(|c| c.key() == key)
+    }
+
+    /// How the API of a provider reports a refused token, where it differs from status 401.
+    pub fn refusals(&self, provider: &str) -> &[RefusalRule] {
+        let rules = self.content().and_then(|c| c.refusals.get(provider));
+        rules.map_or(&[], Vec::as_slice)
     }
 
     /// All values that may be used now, by the names of their environment variables.

@@ -162,6 +162,14 @@ impl Command {
         if let Self::SetNext(_) = self {
             return crate::version::FEATURE_LEVEL;
         }
+        let profiles = match self {
+            Self::ImportProfiles(command) => &command.profiles[..],
+            Self::UpdateProfile(command) => std::slice::from_ref(&command.profile),
+            _ => &[],
+        };
+        if profiles.iter().any(|profile| profile.has_api_rules()) {
+            return crate::version::LEVEL_3;
+        }
         1
     }
 }

@@ -8,6 +8,7 @@
 pub mod binding;
 pub mod catalog;
 pub mod refresh;
+pub mod refusal;
 pub mod registration;
 pub mod route;
 pub mod template;
@@ -54,6 +55,12 @@ pub struct Profile {
     pub config: Vec<ConfigKey>,
     /// The endpoints that accept the credentials. Sandboxes cannot use them elsewhere.
     pub endpoints: Vec<Endpoint>,
+    /// How the API reports a refused token, where it differs from status 401. The first rule that fits decides.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refusals: Vec<refusal::RefusalRule>,
+    /// Fields of request bodies in which the API takes a token.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub token_fields: Vec<String>,
     /// Places on an operator's computer that may contain credentials.
     pub discovery: Discovery,
     /// The inference APIs. The first one that matches a route is used; without one, routes are not possible.
@@ -304,7 +311,7 @@ pub struct Endpoint {
     pub body_rewrite: bool,
     /// Whether credentials may be sent over connections that no proxy inspects.
     pub uninspected: bool,
-    /// HTTP statuses, besides 401, that mean a refused token.
+    /// HTTP statuses, besides 401, that may mean a refused token.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused_statuses: Vec<u16>,
     /// Network policy of other products, such as OpenShell's `access` and `rules`, as JSON by name. Evermint only

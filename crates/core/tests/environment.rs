@@ -116,6 +116,8 @@ fn catalog() -> Catalog {
         inference: vec![],
         annotations: BTreeMap::new(),
         carried: BTreeMap::new(),
+        refusals: Vec::new(),
+        token_fields: Vec::new(),
     }])
 }
 

@@ -518,6 +518,8 @@ mod tests {
             inference: Vec::new(),
             annotations: BTreeMap::new(),
             carried: BTreeMap::new(),
+            refusals: Vec::new(),
+            token_fields: Vec::new(),
         }
     }
 

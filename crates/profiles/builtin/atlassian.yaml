@@ -22,9 +22,13 @@ credentials:
           - {name: client_secret, aliases: [ATLASSIAN_CLIENT_SECRET], required: true, secret: true}
           - {name: refresh_token, aliases: [ATLASSIAN_REFRESH_TOKEN], required: true, secret: true}
           - {name: request_format, default: json}
-# An expired token is refused with 403 by version 1 of the API, and with 404 by version 2 (n8n-io/n8n#37776).
 endpoints:
-  - {host: api.atlassian.com, port: 443, protocol: rest, refused_statuses: [403, 404]}
+  - {host: api.atlassian.com, port: 443, protocol: rest}
+# Confluence answers an expired token with 403 or 404 (n8n-io/n8n#37776). A 404 cannot be told from a missing page, and
+# the agent sends no expired token.
+refusals:
+  - {status: 403, field: message, values: ["Current user not permitted to use Confluence*"]}
+  - {status: 401, field: message, values: ["*scope does not match*"], token_is_valid: true}
 discovery:
   credentials: [access_token]
 annotations:

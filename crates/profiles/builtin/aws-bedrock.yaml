@@ -10,7 +10,7 @@ credentials:
     env_vars: [AWS_BEARER_TOKEN_BEDROCK]
     auth_style: bearer
   - name: access_key_id
-    description: The access key id; signing is the caller's
+    description: The access key id
     env_vars: [AWS_ACCESS_KEY_ID]
     refresh:
       - strategy: aws-sts-assume-role

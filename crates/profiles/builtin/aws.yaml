@@ -6,7 +6,7 @@ description: Amazon Web Services, with keys or the session of a role
 category: data
 credentials:
   - name: access_key_id
-    description: The access key id; signing is the caller's
+    description: The access key id
     env_vars: [AWS_ACCESS_KEY_ID]
     refresh:
       - strategy: aws-sts-assume-role
@@ -92,6 +92,12 @@ config:
 endpoints:
   - {host: "**.amazonaws.com", port: 443, protocol: rest}
   - {host: "**.amazonaws.com.cn", port: 443, protocol: rest}
+# S3 and the query APIs name the error in XML, the JSON APIs in `__type`.
+refusals:
+  - {status: 400, field: Code, values: [ExpiredToken, InvalidToken, TokenRefreshRequired]}
+  - {status: 403, field: Code, values: [ExpiredToken, InvalidAccessKeyId, InvalidClientTokenId]}
+  - {status: 400, field: __type, values: ["*ExpiredTokenException", "*UnrecognizedClientException"]}
+  - {status: 403, field: __type, values: ["*ExpiredTokenException", "*UnrecognizedClientException"]}
 discovery:
   credentials: [access_key_id, secret_access_key, session_token]
   files:

@@ -24,6 +24,10 @@ endpoints:
   - {host: dev.azure.com, port: 443, protocol: rest}
   - {host: "*.dev.azure.com", port: 443, protocol: rest}
   - {host: "*.visualstudio.com", port: 443, protocol: rest}
+# An expired token gets the login page (microsoft/azure-devops-auth-samples#52).
+refusals:
+  - {status: 203, header: content-type, values: ["text/html*"]}
+  - {status: 302, header: location, values: ["*/_signin*"]}
 discovery:
   credentials: [access_token]
 annotations:

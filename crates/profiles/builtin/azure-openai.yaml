@@ -65,6 +65,9 @@ endpoints:
   - {host: "*.openai.azure.us", port: 443, protocol: rest}
   - {host: "*.cognitiveservices.azure.com", port: 443, protocol: rest}
   - {host: "*.services.ai.azure.com", port: 443, protocol: rest}
+# A principal without a role gets 401, too.
+refusals:
+  - {status: 401, field: error.message, values: ["*lacks the required data action*"], token_is_valid: true}
 discovery:
   credentials: [access_token, api_key]
 inference:

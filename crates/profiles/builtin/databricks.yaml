@@ -21,6 +21,11 @@ config:
   - {name: DATABRICKS_WORKSPACE, aliases: [workspace], description: The name of the workspace before .cloud.databricks.com, required: true, format: label}
 endpoints:
   - {host: "{DATABRICKS_WORKSPACE}.cloud.databricks.com", port: 443, protocol: rest}
+# n8n-io/n8n#34147, databricks/cli#4768, databrickslabs/splunk-integration#55
+refusals:
+  - {status: 403, field: message, values: ["Invalid access token*", "Invalid Token*"]}
+  - {status: 403, values: ["Invalid Token*"]}
+  - {status: 400, values: ["io.jsonwebtoken.ExpiredJwtException*"]}
 discovery:
   credentials: [access_token]
 annotations:

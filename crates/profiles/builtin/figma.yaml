@@ -18,6 +18,8 @@ credentials:
           - {name: client_auth, default: client_secret_basic}
 endpoints:
   - {host: api.figma.com, port: 443, protocol: rest}
+refusals:
+  - {status: 403, field: err, values: [Token expired, Invalid token]}
 discovery:
   credentials: [access_token]
 annotations:

@@ -27,6 +27,9 @@ config:
   - {name: SALESFORCE_DOMAIN, aliases: [domain], description: The My Domain name of the org, required: true, format: label}
 endpoints:
   - {host: "{SALESFORCE_DOMAIN}.my.salesforce.com", port: 443, protocol: rest}
+# The REST API answers 401, the identity endpoints 403.
+refusals:
+  - {status: 403, values: [Bad_OAuth_Token]}
 discovery:
   credentials: [access_token]
 annotations:

@@ -30,6 +30,7 @@ pub fn lint(profile: &Profile) -> Vec<Finding> {
     }
     lint.config();
     lint.endpoints();
+    lint.refusals();
     lint.discovery();
     for (i, api) in profile.inference.iter().enumerate() {
         lint.api(&format!("inference[{i}]"), api);
@@ -333,6 +334,23 @@ impl<'p> Lint<'p> {
             let is_refusal = |status: &u16| (400..500).contains(status);
             if !endpoint.refused_statuses.iter().all(is_refusal) {
                 self.error(format!("{path}.refused_statuses"), "must be 400 to 499");
+            }
+        }
+    }
+
+    fn refusals(&mut self) {
+        for (i, rule) in self.profile.refusals.iter().enumerate() {
+            let path = format!("refusals[{i}]");
+            if !(200..600).contains(&rule.status) {
+                self.error(format!("{path}.status"), "must be 200 to 599");
+            }
+            let (has_header, has_field) = (!rule.header.is_empty(), !rule.field.is_empty());
+            if has_header && has_field {
+                self.error(path, "must have header or field, not both");
+            } else if rule.values.is_empty() && (has_header || has_field) {
+                self.error(path, "needs values for its header or field");
+            } else if rule.values.is_empty() && matches!(rule.status, 200..=202 | 204..=299) {
+                self.error(path, "needs values: this status alone means success");
             }
         }
     }

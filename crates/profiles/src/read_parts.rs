@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use evermint_core::id::ProfileId;
+use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::profile::{
     Api, AudienceOverride, Auth, Category, ConfigKey, Discovery, DiscoveryFile, Endpoint, Format,
     MaterialSpec, Profile, ProfileCredential, RefreshSpec, Signing, TokenGrant, TokenUrl,
@@ -67,6 +68,8 @@ pub(crate) fn profile(f: &mut Fields<'_>) -> Profile {
         credentials: f.mappings("credentials", credential),
         config: f.mappings("config", config_key),
         endpoints: f.mappings("endpoints", endpoint),
+        refusals: f.mappings("refusals", refusal),
+        token_fields: f.list("token_fields"),
         discovery: f.mapping("discovery", discovery).unwrap_or_default(),
         annotations: f.text_map("annotations"),
         carried: carried(f, CARRIED),
@@ -345,6 +348,16 @@ fn endpoint(f: &mut Fields<'_>) -> Endpoint {
         uninspected: f.flag("allow_uninspected_credentials"),
         refused_statuses: f.list("refused_statuses"),
         policy: carried(f, POLICY),
+    }
+}
+
+fn refusal(f: &mut Fields<'_>) -> RefusalRule {
+    RefusalRule {
+        status: f.number("status").unwrap_or_default(),
+        header: f.text("header"),
+        field: f.text("field"),
+        values: f.list("values"),
+        token_is_valid: f.flag("token_is_valid"),
     }
 }
 

@@ -150,6 +150,14 @@ pub(crate) fn tree(profile: &Profile) -> YamlTree {
     e.mappings("credentials", &profile.credentials, credential);
     e.mappings("config", &profile.config, config_key);
     e.mappings("endpoints", &profile.endpoints, endpoint);
+    e.mappings("refusals", &profile.refusals, |e, rule| {
+        e.number("status", Some(rule.status));
+        e.text("header", &rule.header);
+        e.text("field", &rule.field);
+        e.texts("values", &rule.values);
+        e.flag("token_is_valid", rule.token_is_valid);
+    });
+    e.texts("token_fields", &profile.token_fields);
     let mut discovery = YamlMapping::default();
     discovery.texts("credentials", &profile.discovery.credentials);
     discovery.mappings("files", &profile.discovery.files, |e, file| {

@@ -4,12 +4,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use evermint_core::command::{Command, ImportProfiles, UpdateProfile};
 use evermint_core::id::{CredentialKey, ProfileId};
+use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::profile::{
     Api, AudienceOverride, Auth, Category, ConfigKey, Discovery, DiscoveryFile, Endpoint, Format,
-    MaterialSpec, Profile, ProfileCredential, RefreshSpec, Signing, TokenGrant, TokenUrl,
+    MaterialSpec, Profile, ProfileCredential, RefreshSpec, Scope, Signing, TokenGrant, TokenUrl,
 };
 use evermint_core::strategy::{ReplayPolicy, Strategy as Minting};
+use evermint_core::version::LEVEL_3;
 use evermint_profiles::{builtin, catalog, read, write, write_all};
 use proptest::collection::{btree_map, vec};
 use proptest::option;
@@ -272,6 +275,18 @@ fn endpoint() -> impl Strategy<Value = Endpoint> {
         )
 }
 
+fn refusal() -> impl Strategy<Value = RefusalRule> {
+    (200..600_u16, maybe(), maybe(), texts(), any::<bool>()).prop_map(
+        |(status, header, field, values, token_is_valid)| RefusalRule {
+            status,
+            header,
+            field,
+            values,
+            token_is_valid,
+        },
+    )
+}
+
 fn api() -> impl Strategy<Value = Api> {
     (
         texts(),
@@ -323,7 +338,7 @@ fn profile() -> impl Strategy<Value = Profile> {
         proptest::sample::select(Category::ALL.to_vec()),
         vec(credential(), 0..3),
         vec(config_key(), 0..3),
-        vec(endpoint(), 0..3),
+        (vec(endpoint(), 0..3), vec(refusal(), 0..3), texts()),
         (texts(), vec(file, 0..2)),
         vec(api(), 0..3),
         (btree_map(text(), maybe(), 0..2), option::of(json())),
@@ -337,7 +352,9 @@ fn profile() -> impl Strategy<Value = Profile> {
                 category,
                 credentials,
                 config,
-                endpoints,
+                endpoints: endpoints.0,
+                refusals: endpoints.1,
+                token_fields: endpoints.2,
                 discovery: Discovery {
                     credentials: found.0,
                     files: found.1,
@@ -493,6 +510,47 @@ discovery:
         assert!(told.contains(&expected), "{expected:?} is not in {told:#?}");
     }
     assert!(!format!("{:?}", document.findings).contains("hunter2"));
+}
+
+#[test]
+fn a_refusal_has_to_be_told_from_a_success() {
+    for (rule, is_valid) in [
+        ("{status: 403}", true),
+        ("{status: 200, field: error, values: [expired]}", true),
+        ("{status: 200}", false),
+        ("{status: 403, field: error}", false),
+        ("{status: 403, header: a, field: b, values: [c]}", false),
+        ("{field: error, values: [expired]}", false),
+    ] {
+        let findings = evermint_profiles::lint(&parsed(&format!("id: a\nrefusals: [{rule}]\n")));
+        let mut fields = findings.iter().map(|finding| &finding.error.field);
+        assert_eq!(
+            !fields.any(|f| f.starts_with("refusals")),
+            is_valid,
+            "{rule}"
+        );
+    }
+}
+
+#[test]
+fn rules_that_the_last_release_cannot_store_wait_for_the_feature_level() {
+    for (text, level) in [
+        ("", 1),
+        ("refusals: [{status: 403}]", LEVEL_3),
+        ("token_fields: [token]", LEVEL_3),
+    ] {
+        let (scope, profile) = (Scope::Platform, parsed(&format!("id: a\n{text}\n")));
+        let import = Command::ImportProfiles(ImportProfiles {
+            scope: scope.clone(),
+            profiles: vec![profile.clone()],
+        });
+        let update = Command::UpdateProfile(UpdateProfile {
+            scope,
+            profile,
+            expected_version: None,
+        });
+        assert_eq!([import, update].map(|c| c.feature_level()), [level; 2]);
+    }
 }
 
 #[test]

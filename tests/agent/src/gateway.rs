@@ -81,6 +81,12 @@ impl Gateway {
         self.reported.borrow().clone()
     }
 
+    /// Waits until a refused token was reported.
+    pub async fn until_reported(&self) {
+        let mut reported = self.reported.subscribe();
+        let _ = reported.wait_for(|all| !all.is_empty()).await;
+    }
+
     /// URL of the gateway.
     pub fn url(&self) -> String {
         format!("http://{}", self.address)

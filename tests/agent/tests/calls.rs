@@ -3,11 +3,16 @@
 
 mod calls {
     mod answers;
+    mod aws;
     mod bound;
     mod credentials;
+    mod long_lived;
     mod metadata;
     mod proxy;
+    mod refusals;
     mod rotation;
     mod streams;
     mod tls;
+    mod transparent;
+    mod wire;
 }

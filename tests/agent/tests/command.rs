@@ -311,6 +311,23 @@ async fn signals_are_passed_on() {
 }
 
 #[tokio::test]
+async fn a_cut_stream_is_logged_with_the_option_that_cut_it() {
+    let (gateway, _api, state) = start().await;
+    let script = r#"curl -sS -H 'x-test: stall' "$OPENAI_BASE_URL/chat/completions" -d '{}'"#;
+    for option in ["--idle-timeout", "--call-timeout"] {
+        let mut command = agent(
+            &gateway,
+            state.path(),
+            &[option, "1s"],
+            &["sh", "-c", script],
+        );
+        let output = within("the command ends", command.output()).await.unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(log.contains("WARN") && log.contains(option), "{log}");
+    }
+}
+
+#[tokio::test]
 async fn orphans_of_a_command_are_reaped() {
     let (gateway, _api, state) = start().await;
     // The grandchild's parent ends first, so the agent has to reap the grandchild.

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
@@ -88,6 +89,8 @@ pub(super) enum RequestPart<'a> {
     Path,
     /// The content after the headers.
     Body,
+    /// The whole value of the body's field of this name.
+    Field(&'a str),
 }
 
 impl<'a> Resolver<'a> {
@@ -121,6 +124,20 @@ impl<'a> Resolver<'a> {
     /// Whether placeholders in the body are replaced. If not, the body is forwarded unchanged.
     pub fn rewrites_body(&self) -> bool {
         self.placeholders.rewrites_bodies_of(&self.destination)
+    }
+
+    /// The fields of a body in which the API takes a token, such as `token` in Slack's forms.
+    pub fn token_fields(&self) -> BTreeSet<&'a str> {
+        self.placeholders.token_fields_of(&self.destination)
+    }
+
+    /// Resolves the decoded value of one of [`Self::token_fields`]. `None` if it is not exactly one placeholder.
+    ///
+    /// # Errors
+    /// [`ResolveError`]: the request must not be sent on.
+    pub fn field(&self, name: &str, value: &[u8]) -> Result<Option<Secret>, ResolveError> {
+        let resolved = self.whole(value, RequestPart::Field(name))?;
+        Ok(resolved.map(|resolved| resolved.value))
     }
 
     /// Resolves `text`; `None` if it is not exactly one placeholder.

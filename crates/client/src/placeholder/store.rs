@@ -58,6 +58,8 @@ struct StoreEntry {
     handle: Option<Arc<str>>,
     bindings: Arc<[Binding]>,
     auth: Auth,
+    /// Fields of request bodies that may have the value.
+    token_fields: Vec<String>,
     /// Whether the cluster serves a value now. If not, none of the values resolves.
     live: bool,
     /// The newest is last; a minted credential has only the newest.
@@ -118,6 +120,19 @@ impl Placeholders {
             entries,
             plain,
         }
+    }
+
+    /// Allows variables in these fields of request bodies.
+    pub(crate) fn with_token_fields<'a>(
+        mut self,
+        fields: impl IntoIterator<Item = (&'a str, &'a [String])>,
+    ) -> Self {
+        for (key, fields) in fields {
+            if let Some(entry) = self.entries.get_mut(key) {
+                entry.token_fields = fields.to_vec();
+            }
+        }
+        self
     }
 
     /// The placeholders after the sandbox was deleted. Names that were secret stay reserved.
@@ -199,6 +214,7 @@ impl Placeholders {
             return true;
         };
         match (&entry.auth, place) {
+            (_, RequestPart::Field(name)) => entry.token_fields.iter().any(|field| field == name),
             (Auth::Unspecified, _) | (_, RequestPart::Body) => true,
             (
                 Auth::Bearer { header: name } | Auth::Header { name, .. },
@@ -227,6 +243,15 @@ impl Placeholders {
         keys.any(|key| {
             self.match_bindings(key, destination) == Some(BindingMatch::Bound { body: true })
         })
+    }
+
+    /// The fields of bodies that may have a secret in a request to `destination`.
+    pub(super) fn token_fields_of(&self, destination: &Destination) -> BTreeSet<&str> {
+        let entries = self.entries.values().filter(|entry| {
+            !entry.token_fields.is_empty() && entry.bindings.iter().any(|b| destination.matches(b))
+        });
+        let fields = entries.flat_map(|entry| &entry.token_fields);
+        fields.map(String::as_str).collect()
     }
 
     /// The value of a secret's placeholder at `now`. The caller checks the bindings. With `newest`, an older
@@ -311,6 +336,7 @@ impl StoreEntry {
             handle: given.handle.map(Into::into),
             bindings: given.bindings.into(),
             auth: given.auth.clone(),
+            token_fields: Vec::new(),
             live: given.value.is_some(),
             values,
             issued,

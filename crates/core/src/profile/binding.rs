@@ -17,7 +17,7 @@ pub struct Binding {
     pub path: String,
     /// Whether placeholders are replaced in request bodies.
     pub body_rewrite: bool,
-    /// HTTP statuses, besides 401, that mean a refused token.
+    /// HTTP statuses, besides 401, that may mean a refused token.
     pub refused_statuses: Vec<u16>,
 }
 

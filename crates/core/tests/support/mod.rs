@@ -105,6 +105,8 @@ pub fn profile(id: &str) -> Profile {
         inference: Vec::new(),
         annotations: BTreeMap::new(),
         carried: BTreeMap::new(),
+        refusals: Vec::new(),
+        token_fields: Vec::new(),
     }
 }
 

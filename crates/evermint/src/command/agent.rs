@@ -163,11 +163,11 @@ pub struct AgentArgs {
     /// Timeout for connecting to an upstream.
     #[arg(long, default_value = "10s", value_name = "TIME")]
     connect_timeout: Time,
-    /// Maximum time without data in an upstream's response.
-    #[arg(long, default_value = "2m", value_name = "TIME")]
+    /// Maximum time without data in an upstream's response or on a WebSocket; 0 for no limit.
+    #[arg(long, default_value = "0", value_name = "TIME")]
     idle_timeout: Time,
-    /// Time limit of a call, if its route has none.
-    #[arg(long, default_value = "10m", value_name = "TIME")]
+    /// Time limit of a call, if its route has none; 0 for no limit.
+    #[arg(long, default_value = "0", value_name = "TIME")]
     call_timeout: Time,
     /// Stop using tokens after this time without contact to the cluster: they may have been revoked.
     #[arg(long, default_value = "5m", value_name = "TIME")]
@@ -250,7 +250,7 @@ impl AgentServeArgs {
         tokio::select! {
             drained = agent.shutdown(grace.get()) => {
                 if !drained {
-                    tracing::warn!("running calls were aborted");
+                    tracing::warn!("running calls were aborted; --shutdown-grace gives them more time");
                 }
                 finish(exported).await;
                 Ok(ExitCode::SUCCESS)
@@ -288,7 +288,11 @@ impl AgentRunArgs {
         let status = run(&self.command, &variables, &replaced, &mut signals).await;
         let status = status.map_err(explained)?;
         // Programs that the command started may still be running.
-        agent.shutdown(LEFT_BEHIND).await;
+        if !agent.shutdown(LEFT_BEHIND).await {
+            tracing::warn!(
+                "running calls were aborted because the command has ended; `evermint agent serve` outlives commands"
+            );
+        }
         finish(exported).await;
         Ok(code(status))
     }

@@ -170,6 +170,7 @@ fn wipe(bundle: v1::Bundle, opened: BTreeMap<CredentialId, Opened>) {
 fn environment_revision(mut public: v1::Bundle) -> u64 {
     public.routes.clear();
     public.problems.clear();
+    public.api_rules.clear();
     xxh3_64(&public.encode_to_vec()).max(1)
 }
 
@@ -251,7 +252,14 @@ fn assemble(
             endpoints: part.bindings.iter().map(encode::binding).collect(),
         }
     });
+    let api_rules = inputs.attached.iter().filter_map(|attached| {
+        let provider = &attached.provider;
+        let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
+        let profile = profile.filter(|profile| profile.has_api_rules())?;
+        Some(encode::api_rules(provider.name.as_str(), profile))
+    });
     v1::Bundle {
+        api_rules: api_rules.collect(),
         sandbox: inputs.sandbox.id.to_string(),
         routes,
         credentials: credentials.collect(),

@@ -2,8 +2,8 @@
 
 use evermint_core::credential::Verdict;
 use evermint_core::environment::{Plain, Problem, Variable};
-use evermint_core::profile::Auth;
 use evermint_core::profile::binding::Binding;
+use evermint_core::profile::{Auth, Profile};
 use evermint_proto::v1;
 use evermint_proto::v1::auth::Place;
 
@@ -52,6 +52,21 @@ pub(crate) fn binding(binding: &Binding) -> v1::EndpointBinding {
             .copied()
             .map(u32::from)
             .collect(),
+    }
+}
+
+pub(crate) fn api_rules(provider: &str, profile: &Profile) -> v1::ApiRules {
+    let refusals = profile.refusals.iter().map(|rule| v1::RefusalRule {
+        status: rule.status.into(),
+        header: rule.header.clone(),
+        field: rule.field.clone(),
+        values: rule.values.clone(),
+        token_is_valid: rule.token_is_valid,
+    });
+    v1::ApiRules {
+        provider: provider.to_owned(),
+        refusals: refusals.collect(),
+        token_fields: profile.token_fields.clone(),
     }
 }
 

@@ -19,14 +19,6 @@ struct World {
     running: Running,
 }
 
-/// The statuses by which Atlassian's API refuses a token, according to the built-in profile.
-fn refused_statuses() -> Vec<u32> {
-    let catalog = evermint_profiles::catalog();
-    let atlassian = catalog.builtin().find(|p| p.id.as_str() == "atlassian");
-    let statuses = &atlassian.unwrap().endpoints[0].refused_statuses;
-    statuses.iter().copied().map(u32::from).collect()
-}
-
 /// Returns a bundle with a credential for these ports of `localhost`.
 fn bound(generation: u64, value: &str, ports: &[u16]) -> v1::Bundle {
     let endpoints = ports.iter().map(|port| v1::EndpointBinding {
@@ -34,7 +26,7 @@ fn bound(generation: u64, value: &str, ports: &[u16]) -> v1::Bundle {
         port: (*port).into(),
         path: "/v1/**".to_owned(),
         body_rewrite: true,
-        refused_statuses: refused_statuses(),
+        refused_statuses: vec![403, 404],
     });
     let endpoints = endpoints.collect();
     let live = token("API_TOKEN", value, generation, Some(600_000));
@@ -241,15 +233,14 @@ async fn an_unresolved_placeholder_is_not_sent() {
     assert!(world.api.seen().is_empty(), "{:?}", world.api.seen());
 }
 
-/// n8n-io/n8n#37776: Atlassian's API refuses an expired token with 403 or 404.
 #[tokio::test]
 async fn a_request_whose_token_is_refused_is_repeated_with_the_next_token() {
     for refusal in ["", "forbidden", "missing"] {
         let world = start().await;
         world.api.accept(&["newer-secret"]);
         let [url, _] = world.urls();
-        let request = world.client().post(url).header("x-test", refusal);
-        let request = request.bearer_auth(world.placeholder()).body("{}").send();
+        let request = world.client().get(url).header("x-test", refusal);
+        let request = request.bearer_auth(world.placeholder()).send();
         let request = tokio::spawn(request);
         world.api.until_seen(1).await;
         let ports = [world.front.port(), world.api.address().port()];

@@ -72,20 +72,18 @@ async fn a_call_whose_token_is_refused_waits_for_another_one() {
 }
 
 #[tokio::test]
-async fn a_call_whose_token_is_refused_twice_is_given_up_and_nothing_secret_is_told() {
+async fn a_call_whose_token_is_refused_twice_gets_the_upstreams_answer_without_the_token() {
     let (gateway, api, running) = start(UpstreamLimits::default()).await;
     api.accept(&["three"]);
     let caller = tokio::spawn(call(&running).send());
     api.until_seen(1).await;
     gateway.serve(with(&api, 2, "two-secret"));
     let answer = within("the answer", caller).await.unwrap().unwrap();
-    assert_eq!(answer.status(), 503);
-    assert_eq!(answer.headers()["x-evermint-reason"], "token-refused");
-    assert!(answer.headers().contains_key("retry-after"));
+    assert_eq!(answer.status(), 401);
     // The API's error repeats the refused token.
     let text = answer.text().await.unwrap();
     assert!(
-        !text.contains("two-secret") && text.contains("provider-of-inference.local"),
+        !text.contains("two-secret") && text.contains("it is not accepted"),
         "{text}"
     );
     assert_eq!(api.seen().len(), 2);
@@ -99,7 +97,7 @@ async fn a_call_does_not_wait_for_another_token_for_ever() {
     };
     let (_gateway, api, running) = start(limits).await;
     let answer = within("the answer", call(&running).send()).await.unwrap();
-    assert_eq!(answer.status(), 503);
+    assert_eq!(answer.status(), 401);
     assert_eq!(api.seen().len(), 1);
 }
 
@@ -135,7 +133,7 @@ async fn no_call_waits_for_a_token_that_does_not_come() {
     gateway.answer_reports(Outcome::Stuck);
     for seen in 1..=2 {
         let answer = within("the answer", call(&running).send()).await.unwrap();
-        assert_eq!((answer.status().as_u16(), api.seen().len()), (503, seen));
+        assert_eq!((answer.status().as_u16(), api.seen().len()), (401, seen));
     }
     assert_eq!(gateway.reported().len(), 1);
 }

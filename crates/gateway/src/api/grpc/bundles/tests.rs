@@ -967,6 +967,33 @@ async fn the_environment_has_a_revision_of_its_own() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_bundle_says_how_the_apis_of_its_providers_take_and_refuse_tokens() {
+    let bench = Bench::new();
+    assert_eq!(bench.bundle().await.api_rules, []);
+    let id = ProviderId(0xc2);
+    bench.apply(Command::CreateProvider(CreateProvider {
+        id,
+        workspace: Workspace::default_workspace(),
+        name: Name::new("chat").unwrap(),
+        kind: ProviderType::new("slack").unwrap(),
+        config: BTreeMap::new(),
+        credentials: BTreeMap::new(),
+        refreshes: Default::default(),
+    }));
+    bench.apply(Command::AttachProvider(AttachProvider {
+        sandbox: SANDBOX,
+        provider: id,
+        expected_version: None,
+    }));
+    let rules = bench.bundle().await.api_rules;
+    assert_eq!((rules.len(), rules[0].provider.as_str()), (1, "chat"));
+    assert_eq!(rules[0].token_fields, ["token"]);
+    let refusal = &rules[0].refusals[0];
+    assert_eq!((refusal.status, refusal.field.as_str()), (200, "error"));
+    assert!(refusal.values.contains(&"token_expired".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_route_that_leads_nowhere_is_a_problem_and_the_others_are_served() {
     let bench = Bench::new();
     bench.mint("t1", HOUR);

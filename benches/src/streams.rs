@@ -1,0 +1,128 @@
+//! The memory of an agent process through which a large body goes to an API and comes back.
+
+use std::convert::Infallible;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use axum::Router;
+use axum::body::Body;
+use bytes::Bytes;
+use evermint_agent_tests::{Gateway, bundle, credential, token};
+use evermint_proto::v1;
+use futures::{StreamExt as _, stream};
+use http::header::AUTHORIZATION;
+use http::{Request, StatusCode};
+use http_body_util::BodyExt as _;
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+
+use crate::calls::{TOKEN, client};
+use crate::cluster::free;
+use crate::measure::say;
+use crate::process::{Process, own};
+
+const MB: usize = 1_000_000;
+/// Size in bytes of the parts in which a body is written.
+const PART: usize = 50_000;
+const PLACEHOLDER: &str = "Bearer openshell:resolve:env:v1_API_TOKEN";
+
+pub(crate) async fn run() -> anyhow::Result<()> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+    let api = listener.local_addr()?;
+    tokio::spawn(axum::serve(listener, Router::new().fallback(answer)).into_future());
+    let mut bound = credential("bench", "API_TOKEN", token("API_TOKEN", TOKEN, 1, None));
+    bound.endpoints.push(v1::EndpointBinding {
+        host: api.ip().to_string(),
+        port: api.port().into(),
+        ..v1::EndpointBinding::default()
+    });
+    let gateway = Gateway::start().await;
+    gateway.serve(bundle(1, Vec::new(), vec![bound]));
+
+    say(
+        "\nPeak memory of a new agent process, with a body of this size in the request and in the response",
+    );
+    say("   body   before the call   after the call");
+    for size in [20 * MB, 200 * MB] {
+        let dir = tempfile::tempdir()?;
+        let (listen, local) = (free()?, free()?);
+        let mut command = own("evermint")?;
+        command
+            .args([
+                "--gateway",
+                &gateway.url(),
+                "agent",
+                "serve",
+                "--sandbox",
+                "agent-7",
+            ])
+            .args([
+                "--listen",
+                &listen.to_string(),
+                "--local-listen",
+                &local.to_string(),
+            ])
+            .arg("--state-dir")
+            .arg(dir.path().join("state"));
+        let agent = Process::start(&mut command, &dir.path().join("agent.log"))?;
+        until_ready(local).await?;
+        let before = agent.peak_memory()?;
+        call(listen, api, size).await?;
+        let mb = |bytes: u64| format!("{:.1} MB", bytes as f64 / MB as f64);
+        let (before, after) = (mb(before), mb(agent.peak_memory()?));
+        say(format_args!(
+            "{:>4} MB  {before:>16}  {after:>15}",
+            size / MB
+        ));
+    }
+    Ok(())
+}
+
+/// Reads the request, then answers with as many bytes.
+async fn answer(request: Request<Body>) -> Result<Body, StatusCode> {
+    let sent = request.headers().get(AUTHORIZATION);
+    if !sent.is_some_and(|value| value.as_bytes().ends_with(TOKEN.as_bytes())) {
+        return Err(StatusCode::UNAUTHORIZED);
+    }
+    let size = count(request.into_body()).await;
+    size.map(streamed).map_err(|_| StatusCode::BAD_REQUEST)
+}
+
+fn streamed(size: usize) -> Body {
+    let part = Ok::<_, Infallible>(Bytes::from(vec![b'x'; PART]));
+    Body::from_stream(stream::repeat(part).take(size / PART))
+}
+
+async fn count(mut body: Body) -> anyhow::Result<usize> {
+    let mut size = 0;
+    while let Some(frame) = body.frame().await {
+        size += frame?.data_ref().map_or(0, Bytes::len);
+    }
+    Ok(size)
+}
+
+async fn call(agent: SocketAddr, api: SocketAddr, size: usize) -> anyhow::Result<()> {
+    let connection = TokioIo::new(TcpStream::connect(agent).await?);
+    let (mut sender, driver) = http1::handshake(connection).await?;
+    tokio::spawn(driver);
+    let request = Request::post(format!("http://{api}/")).header(AUTHORIZATION, PLACEHOLDER);
+    let answer = sender.send_request(request.body(streamed(size))?).await?;
+    ensure!(answer.status() == StatusCode::OK, "{}", answer.status());
+    let returned = count(Body::new(answer.into_body())).await?;
+    ensure!(returned == size, "{returned} of {size} bytes came back");
+    Ok(())
+}
+
+async fn until_ready(local: SocketAddr) -> anyhow::Result<()> {
+    let (client, url) = (client::<Body>(), format!("http://{local}/readyz").parse()?);
+    let waiting = async {
+        let url: &http::Uri = &url;
+        while !(client.get(url.clone()).await).is_ok_and(|answer| answer.status().is_success()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let ready = tokio::time::timeout(Duration::from_secs(30), waiting).await;
+    ready.context("the agent does not become ready")
+}
