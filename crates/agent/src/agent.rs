@@ -6,8 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_client::Client;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -39,15 +37,11 @@ impl Agent {
     /// [`Error::Setting`], [`Error::State`] or [`Error::Listen`].
     pub async fn start(config: Config, client: Client) -> Result<Self, Error> {
         config.check()?;
-        let authorities: Vec<_> = CertificateDer::pem_slice_iter(&config.authorities)
-            .collect::<Result<_, _>>()
-            .map_err(|e| Error::setting("authorities", e.to_string()))?;
-        if authorities.is_empty() && !config.authorities.is_empty() {
-            return Err(Error::setting(
-                "authorities",
-                "contains no certificate in PEM",
-            ));
-        }
+        let authorities = match config.authorities.is_empty() {
+            true => Vec::new(),
+            false => evermint_files::certificates(&config.authorities)
+                .map_err(|e| Error::setting("authorities", e.to_string()))?,
+        };
         let (front, address) = listen(config.listen).await?;
         let (inside, local_address) = listen(config.local_listen).await?;
         let proxies = Arc::new(config.proxies);

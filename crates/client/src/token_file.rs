@@ -18,9 +18,9 @@ pub struct TokenFile(PathBuf);
 
 impl TokenFile {
     /// Maximum length of a token in bytes.
-    pub const MAX_LEN: usize = 64 << 10;
+    pub const MAX_LEN: usize = evermint_files::SECRET_MAX;
 
-    /// White space around the token is ignored.
+    /// White space around the token and a byte order mark are ignored.
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
@@ -35,15 +35,7 @@ impl TokenFile {
     /// # Errors
     /// If the file cannot be read or contains no token.
     pub fn read(&self) -> io::Result<Secret> {
-        let bytes = Secret::new(fs::read(&self.0)?);
-        let text = bytes.expose_str().map(str::trim).unwrap_or_default();
-        if text.is_empty() || text.len() > Self::MAX_LEN {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "contains no token",
-            ));
-        }
-        Ok(Secret::from(text))
+        Ok(Secret::from(evermint_files::read_token(&self.0)?.as_str()))
     }
 
     /// Replaces the content atomically, with mode 0600, and syncs it to disk. The directory must be
@@ -90,7 +82,7 @@ impl TokenSource for TokenFile {
     async fn token(&self) -> Result<Secret, BoxError> {
         let file = self.clone();
         let read = tokio::task::spawn_blocking(move || file.read()).await?;
-        read.map_err(|error| format!("{}: {error}", self.0.display()).into())
+        read.map_err(|error| format!("{}: {error}", evermint_files::shown(&self.0)).into())
     }
 }
 
@@ -109,6 +101,7 @@ mod tests {
         for (content, token) in [
             (&b"one\n"[..], Some("one")),
             (b" two ", Some("two")),
+            (b"\xef\xbb\xbfthree\r\n", Some("three")),
             (b"\n", None),
             (b"\xff\xfe", None),
         ] {

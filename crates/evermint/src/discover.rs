@@ -11,10 +11,9 @@ use evermint_core::strategy::Strategy;
 use serde_json::Value;
 
 use crate::exit::{advised, usage};
-use crate::value::read_text;
 
 /// Maximum length of a credential file, in bytes.
-const FILE_MAX: u64 = 64 << 10;
+const FILE_MAX: usize = 64 << 10;
 
 /// The scope for all of Google Cloud, which Google's own tools request.
 const CLOUD_PLATFORM: &str = "https://www.googleapis.com/auth/cloud-platform";
@@ -60,9 +59,9 @@ impl SearchedHost for LocalHost {
     }
 
     fn file(&self, path: &Path) -> Result<Option<String>> {
-        let origin = path.display().to_string();
-        match std::fs::File::open(path) {
-            Ok(file) => read_text(file, &origin, FILE_MAX, "").map(Some),
+        let origin = evermint_files::shown(path);
+        match evermint_files::read_text(path, FILE_MAX) {
+            Ok(text) => Ok(Some(text.to_string())),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).context(format!("cannot read {origin}")),
         }
@@ -229,7 +228,13 @@ impl Discovered {
 fn look(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Result<Option<(PathBuf, String)>> {
     let named = Some(&file.env_var).filter(|name| !name.is_empty());
     if let Some(path) = named.and_then(|name| machine.variable(name)) {
-        let missing = || usage(format!("{} names {path}, which is not there", file.env_var));
+        let shown = evermint_files::shown(path.as_ref());
+        let missing = || {
+            usage(format!(
+                "{} names {shown}, which is not there",
+                file.env_var
+            ))
+        };
         let text = machine.file(path.as_ref())?.ok_or_else(missing)?;
         return Ok(Some((path.into(), text)));
     }

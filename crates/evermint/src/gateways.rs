@@ -131,17 +131,18 @@ impl ClientArgs {
             ca: None,
         };
         let material = files.read().context("cannot use the client certificate")?;
+        if let Some(problem) = material.client_problem() {
+            crate::out::note(&format!("warning: the client certificate {problem}"));
+        }
         Ok(Some(material.identity))
     }
 
     /// Reads the certificate authority of the gateways, in PEM.
     pub fn authority(&self) -> Result<Option<Vec<u8>>> {
-        let read = |path: &PathBuf| {
-            std::fs::read(path).with_context(|| {
-                format!("cannot read the certificate authority {}", path.display())
-            })
-        };
-        self.tls_ca.as_ref().map(read).transpose()
+        let pem = self.tls_ca.as_deref().map(crate::input::bundle).transpose();
+        // The exit code is that of a failure, as for the other files of a login.
+        let failed = |error| anyhow::anyhow!("cannot use the certificate authority: {error}");
+        Ok(pem.map_err(failed)?.map(String::into_bytes))
     }
 
     /// Returns the TLS configuration for calls to gateways: the trusted authorities, and the client certificate.
@@ -180,11 +181,11 @@ impl Bearer {
         let Some(path) = path else {
             return Ok(Self(None));
         };
-        let file = path.display();
-        let text = std::fs::read_to_string(path)
+        let file = evermint_files::shown(path);
+        let text = evermint_files::read_token(path)
             .with_context(|| format!("cannot read the admin token from {file}"))?;
         let invalid = format!("{file} holds no token: control characters are in it");
-        let value = format!("Bearer {}", text.trim()).parse();
+        let value = format!("Bearer {}", *text).parse();
         let mut value: MetadataValue<Ascii> = value.map_err(|_| usage(invalid))?;
         value.set_sensitive(true);
         Ok(Self(Some(value)))

@@ -7,11 +7,11 @@ use evermint_core::proxy::{Proxies, ProxyRule};
 use evermint_core::secret::Secret;
 
 use crate::exit::usage;
-use crate::value::read_file;
+use crate::input::read_file;
 
 /// Combines the rules with the credentials in a file and with the environment.
 pub fn read(rules: &[ProxyRule], credentials: Option<&Path>) -> Result<Proxies> {
-    let read = |path: &Path| match read_file(path)?.trim() {
+    let read = |path: &Path| match evermint_files::trim(&read_file(path)?) {
         text if text.contains(':') => Ok(Secret::from(text)),
         _ => Err(usage(format!(
             "{} must contain USER:PASSWORD",

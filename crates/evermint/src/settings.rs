@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::export_target::ExportTarget;
-use crate::value::read_file;
+use crate::input::read_file;
 
 /// The sections of the file: a key below `[api]` is the setting `api_…`.
 const SECTIONS: [&str; 15] = [
@@ -532,8 +532,7 @@ fn read(path: &Path) -> Result<Layer> {
 
 /// Parses a file: `[api] listen` and `api_listen` are the same setting.
 fn parse(text: &str) -> Result<Layer> {
-    let invalid = |error: toml::de::Error| usage(error.to_string().trim_end());
-    let table: toml::Table = text.parse().map_err(invalid)?;
+    let table = crate::settings_file::table(text)?;
     let mut flat = toml::Table::new();
     for (key, value) in table {
         match value {
@@ -554,7 +553,7 @@ fn parse(text: &str) -> Result<Layer> {
             value => drop(flat.insert(key, value)),
         }
     }
-    flat.try_into().map_err(invalid)
+    flat.try_into().map_err(crate::settings_file::wrong_value)
 }
 
 /// Reads the settings of the cluster, which have the same form in `evermint cluster settings set`.

@@ -95,6 +95,8 @@ pub struct TokenReadError {
     /// `None` if the replica did not answer.
     status: Option<StatusCode>,
     problem: String,
+    /// Whether the file with the bearer token could not be used, so that no replica was asked.
+    is_token_file: bool,
 }
 
 impl FetchedToken {
@@ -223,16 +225,28 @@ impl TokenReader {
                 }
                 self.turn();
             }
+            let is_late = Instant::now() + backoff >= end;
+            let unread = misses.iter().find(|miss| miss.is_token_file);
+            if let Some(miss) = unread.filter(|_| is_late || !self.awaits_token_file()) {
+                let advice = "correct the file of --token-file or --admin-token-file";
+                return Err(advised(&miss.problem, advice));
+            }
             let answered = misses.iter().filter(|miss| miss.status.is_some());
             let mut answered = answered.peekable();
             let all_refuse = answered.peek().is_some() && answered.all(TokenReadError::is_refusal);
-            if (all_refuse && refused) || Instant::now() + backoff >= end {
+            if (all_refuse && refused) || is_late {
                 return Err(explained(&misses));
             }
             refused = all_refuse;
             sleep(backoff).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
+    }
+
+    /// Whether the file with the bearer token is missing or empty: another process may be about to write it.
+    fn awaits_token_file(&self) -> bool {
+        let has_content = |file: &Path| file.metadata().is_ok_and(|meta| meta.len() > 0);
+        matches!(&self.login, TokenLogin::Bearer { file, .. } if !has_content(file))
     }
 
     /// Asks one replica for a token that differs from `last`, for which the replica may wait. `None` if
@@ -276,6 +290,7 @@ impl TokenReader {
             replica: replica.clone(),
             status,
             problem,
+            is_token_file: false,
         };
         if !wait.is_zero() {
             url.query_pairs_mut()
@@ -292,9 +307,10 @@ impl TokenReader {
         if let Some(tag) = last.and_then(|token| token.tag.clone()) {
             request = request.header(IF_NONE_MATCH, tag);
         }
-        let request = self
-            .authorize(request)
-            .map_err(|error| miss(None, format!("{error:#}")))?;
+        let request = self.authorize(request).map_err(|error| TokenReadError {
+            is_token_file: true,
+            ..miss(None, format!("{error:#}"))
+        })?;
         let lost = |error: reqwest::Error| miss(None, cause(&error));
         let response = request.send().await.map_err(lost)?;
         let status = response.status();
@@ -326,8 +342,9 @@ impl TokenReader {
             TokenLogin::Client { id, secret } => request.basic_auth(id, secret.expose_str()),
             TokenLogin::Bearer { file, .. } => {
                 let token = evermint_client::TokenFile::new(file).read();
-                let token = token
-                    .with_context(|| format!("cannot read a token from {}", file.display()))?;
+                let token = token.with_context(|| {
+                    format!("cannot read a token from {}", evermint_files::shown(file))
+                })?;
                 request.bearer_auth(token.expose_str().unwrap_or_default())
             }
             TokenLogin::None => request,
@@ -417,5 +434,10 @@ fn explained(misses: &[TokenReadError]) -> anyhow::Error {
 pub fn secret_file(path: &Path) -> Result<Secret> {
     evermint_client::TokenFile::new(path)
         .read()
-        .with_context(|| format!("cannot read the client's secret from {}", path.display()))
+        .with_context(|| {
+            format!(
+                "cannot read the client's secret from {}",
+                evermint_files::shown(path)
+            )
+        })
 }

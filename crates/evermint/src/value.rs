@@ -7,15 +7,12 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use anyhow::{Context, Result, anyhow, bail};
+use evermint_files::{TEXT_MAX, binary_as_pem, decode, read_from, shown, trim};
 use jiff::Timestamp;
 
 use crate::duration::Time;
 use crate::exit::usage;
 use crate::out::note;
-
-/// Maximum length of a value from a file or standard input, in bytes. The gateway's own limit is smaller, and
-/// its error is more helpful.
-const VALUE_MAX: u64 = 1 << 20;
 
 /// Smaller numbers are refused as a time in milliseconds, because they are probably seconds. The limit is
 /// March 1973.
@@ -71,7 +68,10 @@ impl KeyValue {
             ValueSource::Literal(value) => Ok(value.clone()),
             ValueSource::Env(name) => match std::env::var(name) {
                 Ok(value) if self.is_path(&value) => self.read_file(value.as_ref()),
-                Ok(value) => self.not_empty(&value, &format!("the environment variable {name}")),
+                Ok(value) => {
+                    let origin = format!("the environment variable {name}");
+                    self.not_empty(without_line_break(&value), &origin)
+                }
                 Err(_) => Err(usage(format!(
                     "{key}: the environment variable {name} is not set, or is not valid text"
                 ))),
@@ -81,22 +81,32 @@ impl KeyValue {
                 if std::io::stdin().is_terminal() {
                     note(&format!("{key}: end it with Enter and Ctrl-D"));
                 }
-                self.take(stdin, "standard input")
+                self.take(stdin, None)
             }
         }
     }
 
     fn read_file(&self, path: &Path) -> Result<String> {
-        let origin = path.display().to_string();
-        let cannot = || format!("{}: cannot read {origin}", self.key);
-        self.take(std::fs::File::open(path).with_context(cannot)?, &origin)
+        let cannot = || format!("{}: cannot read {}", self.key, shown(path));
+        self.take(std::fs::File::open(path).with_context(cannot)?, Some(path))
     }
 
-    /// Reads a value. Removes the line break at the end, which editors and `echo` add.
-    fn take(&self, from: impl Read, origin: &str) -> Result<String> {
-        let text = read_text(from, origin, VALUE_MAX, &format!("{}: ", self.key))?;
-        let text = text.strip_suffix('\n').unwrap_or(&text);
-        self.not_empty(text.strip_suffix('\r').unwrap_or(text), origin)
+    /// Reads a value, without the space and the empty lines that editors and `echo` add. A key or a certificate
+    /// in DER becomes PEM.
+    fn take(&self, from: impl Read, path: Option<&Path>) -> Result<String> {
+        let (key, origin) = (&self.key, path.map_or("standard input".to_owned(), shown));
+        let bytes = read_from(from, TEXT_MAX);
+        let bytes = bytes.with_context(|| format!("{key}: cannot read {origin}"))?;
+        let text = binary_as_pem(&bytes).and_then(|pem| pem.map_or_else(|| decode(&bytes), Ok));
+        let text = text.map_err(|problem| {
+            let problem = path.map_or_else(|| problem.to_string(), |path| problem.of(path));
+            anyhow!("{key}: {origin} {problem}")
+        })?;
+        match trim(&text) {
+            // The indentation of the first line may have a meaning.
+            lines if lines.contains('\n') => Ok(text.trim_end().to_owned()),
+            line => self.not_empty(line, &origin),
+        }
     }
 
     fn not_empty(&self, text: &str, origin: &str) -> Result<String> {
@@ -107,33 +117,14 @@ impl KeyValue {
     }
 }
 
-/// Reads a text of at most `max` bytes. Errors begin with `prefix`.
-pub fn read_text(from: impl Read, origin: &str, max: u64, prefix: &str) -> Result<String> {
-    let mut bytes = Vec::new();
-    let read = from.take(max + 1).read_to_end(&mut bytes);
-    read.with_context(|| format!("{prefix}cannot read {origin}"))?;
-    if bytes.len() as u64 > max {
-        bail!("{prefix}{origin} holds more than {max} bytes");
+/// A variable of one line, without the line break of the file from which it was set. Spaces stay, so a variable
+/// can give a secret that ends in one.
+fn without_line_break(value: &str) -> &str {
+    let line = value.trim_start_matches('\u{feff}');
+    match line.trim_end_matches(['\r', '\n']) {
+        line if line.contains('\n') => value,
+        line => line,
     }
-    decode(bytes).ok_or_else(|| anyhow!("{prefix}{origin} holds no text"))
-}
-
-/// The text of a file in UTF-8 or UTF-16, without its byte order mark: Windows PowerShell writes both.
-fn decode(bytes: Vec<u8>) -> Option<String> {
-    let order: Option<fn([u8; 2]) -> u16> = match bytes.as_slice() {
-        [0xff, 0xfe, ..] | [1..=255, 0, ..] => Some(u16::from_le_bytes),
-        [0xfe, 0xff, ..] | [0, 1..=255, ..] => Some(u16::from_be_bytes),
-        _ => None,
-    };
-    let text = match order {
-        Some(order) if bytes.len().is_multiple_of(2) => {
-            let units = bytes.chunks_exact(2).map(|pair| order([pair[0], pair[1]]));
-            String::from_utf16(&units.collect::<Vec<_>>()).ok()?
-        }
-        Some(_) => return None,
-        None => String::from_utf8(bytes).ok()?,
-    };
-    Some(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
 }
 
 impl FromStr for KeyValue {
@@ -226,15 +217,6 @@ impl ValueReader {
     }
 }
 
-/// Reads a file that an option or a setting names.
-///
-/// # Errors
-/// A usage error if it cannot be read, or is no text.
-pub fn read_file(path: &Path) -> Result<String> {
-    let text = std::fs::read_to_string(path);
-    text.map_err(|error| usage(format!("cannot read {}: {error}", path.display())))
-}
-
 /// Collects pairs into a map.
 pub fn unique<V>(pairs: impl IntoIterator<Item = (String, V)>) -> Result<BTreeMap<String, V>> {
     let mut map = BTreeMap::new();
@@ -309,25 +291,18 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_in_the_encodings_that_tools_write() {
-        let text = "{\"a\": \"ü\"}";
-        let wide = |order: fn(u16) -> [u8; 2], mark: &str| {
-            let text = format!("{mark}{text}");
-            text.encode_utf16().flat_map(order).collect::<Vec<u8>>()
-        };
-        for bytes in [
-            text.as_bytes().to_vec(),
-            format!("\u{feff}{text}").into_bytes(),
-            wide(u16::to_le_bytes, "\u{feff}"),
-            wide(u16::to_be_bytes, "\u{feff}"),
-            wide(u16::to_le_bytes, ""),
-            wide(u16::to_be_bytes, ""),
+    fn space_around_a_value_is_removed_and_space_within_it_stays() {
+        for (given, value) in [
+            ("key \n", "key"),
+            ("key\n\n", "key"),
+            ("\u{feff}\r\n\tpass word\u{a0}\r\n", "pass word"),
+            ("  a: 1\n  b: 2\n\n", "  a: 1\n  b: 2"),
+            ("k\0e\0y\0\r\0\n\0", "key"),
         ] {
-            assert_eq!(decode(bytes.clone()).as_deref(), Some(text), "{bytes:?}");
+            assert_eq!(read("a=-", given).unwrap().1, value, "{given:?}");
         }
-        for bytes in [&b"\xff"[..], b"\xff\xfea", b"\xff\xfe\x00\xd8"] {
-            assert_eq!(decode(bytes.to_vec()), None, "{bytes:?}");
-        }
+        assert_eq!(without_line_break("\u{feff}key \r\n"), "key ");
+        assert_eq!(without_line_break("a\nb\n"), "a\nb\n");
     }
 
     #[test]

@@ -5,14 +5,12 @@
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest::{SHA256, digest};
-use aws_lc_rs::encoding::{AsDer, PublicKeyX509Der};
-use aws_lc_rs::signature::{KeyPair as _, RsaKeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::mint::Failure;
+use evermint_files::{KeyKind, PrivateKey, certificates};
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use uuid::Uuid;
@@ -29,6 +27,7 @@ pub(crate) const ALGORITHMS: &[&str] = &[
 ];
 
 pub(crate) struct AssertionSigner {
+    private: PrivateKey,
     key: EncodingKey,
     header: Header,
 }
@@ -38,29 +37,47 @@ impl AssertionSigner {
     ///
     /// # Errors
     /// The problem, as the end of a sentence that begins with the name of the key.
-    pub(crate) fn new(pem: &str) -> Result<Self, String> {
-        let pem = private_key(&unescaped(pem));
-        if !pem.contains("-----BEGIN") {
-            return Err("is not in PEM: it has no line -----BEGIN PRIVATE KEY-----".to_owned());
-        }
-        type Read = fn(&[u8]) -> jsonwebtoken::errors::Result<EncodingKey>;
-        let kinds: [(Algorithm, Read); 4] = [
-            (Algorithm::RS256, EncodingKey::from_rsa_pem),
-            (Algorithm::ES256, EncodingKey::from_ec_pem),
-            (Algorithm::ES384, EncodingKey::from_ec_pem),
-            (Algorithm::EdDSA, EncodingKey::from_ed_pem),
-        ];
-        for (algorithm, read) in kinds {
-            // Some damaged keys fail only when they sign.
-            let Ok(key) = read(pem.trim().as_bytes()) else {
-                continue;
-            };
-            let header = Header::new(algorithm);
-            if jsonwebtoken::encode(&header, &(), &key).is_ok() {
-                return Ok(Self { key, header });
-            }
-        }
-        Err("is not a supported private key in PEM: RSA of at least 2048 bits, EC (P-256 or P-384, in PKCS #8) or Ed25519".to_owned())
+    pub(crate) fn new(text: &str) -> Result<Self, String> {
+        Self::with_id(text, None)
+    }
+
+    /// `id` selects the key of a JWK set, and replaces the `kid` of a JWK.
+    fn with_id(text: &str, id: Option<&str>) -> Result<Self, String> {
+        let private = PrivateKey::parse(text.as_bytes(), id).map_err(|p| p.to_string())?;
+        let pem = private.pem();
+        let pem = pem.as_bytes();
+        let unsupported = || {
+            "is not a supported private key for assertions: use RSA, EC (P-256 or P-384) or Ed25519"
+                .to_owned()
+        };
+        let (algorithm, key) = match private.kind {
+            KeyKind::Rsa => (Algorithm::RS256, EncodingKey::from_rsa_pem(pem)),
+            KeyKind::P256 => (Algorithm::ES256, EncodingKey::from_ec_pem(pem)),
+            KeyKind::P384 => (Algorithm::ES384, EncodingKey::from_ec_pem(pem)),
+            KeyKind::Ed25519 => (Algorithm::EdDSA, EncodingKey::from_ed_pem(pem)),
+            KeyKind::P521 => return Err(unsupported()),
+        };
+        let key = key.map_err(|_| unsupported())?;
+        let mut header = Header::new(algorithm);
+        header.kid = id.map(str::to_owned).or_else(|| private.id.clone());
+        // Some damaged keys fail only when they sign.
+        jsonwebtoken::encode(&header, &(), &key).map_err(|_| unsupported())?;
+        Ok(Self {
+            private,
+            key,
+            header,
+        })
+    }
+
+    /// Checks a key on its own, without its id.
+    ///
+    /// # Errors
+    /// See [`new`](Self::new).
+    pub(crate) fn check(text: &str) -> Result<(), String> {
+        let set: Value = serde_json::from_str(text).unwrap_or_default();
+        let mut keys = set["keys"].as_array().into_iter().flatten();
+        let first = keys.find(|key| key["d"].is_string() && key["use"] != "enc");
+        Self::with_id(text, first.and_then(|key| key["kid"].as_str())).map(drop)
     }
 
     /// Like [`new`](Self::new), for RSA keys only.
@@ -80,13 +97,19 @@ impl AssertionSigner {
         material: &Material<'_>,
         [key, id, algorithm]: [&str; 3],
     ) -> Result<Self, FieldError> {
-        let pem = material.get(key).ok_or_else(|| "is missing".to_owned());
-        let signer = pem.and_then(Self::new).map_err(|p| FieldError::new(key, p));
-        let signer = signer?.key_id(material.get(id));
-        match material.get(algorithm) {
-            Some(name) => signer
+        let text = material.get(key).ok_or_else(|| "is missing".to_owned());
+        let signer = text.and_then(|text| Self::with_id(text, material.get(id)));
+        let signer = signer.map_err(|p| FieldError::new(key, p))?;
+        let is_own = |name: &&&str| signer.private.algorithm.as_deref() == Some(**name);
+        let own = ALGORITHMS.iter().find(is_own).map(|name| (*name, key));
+        match material
+            .get(algorithm)
+            .map(|name| (name, algorithm))
+            .or(own)
+        {
+            Some((name, field)) => signer
                 .algorithm(name)
-                .map_err(|p| FieldError::new(algorithm, p)),
+                .map_err(|p| FieldError::new(field, p)),
             None => Ok(signer),
         }
     }
@@ -102,9 +125,9 @@ impl AssertionSigner {
         Ok(self)
     }
 
-    /// Sets the key id in the header.
+    /// Sets the key id in the header, if there is one.
     pub(crate) fn key_id(mut self, id: Option<&str>) -> Self {
-        self.header.kid = id.map(str::to_owned);
+        self.header.kid = id.map(str::to_owned).or(self.header.kid);
         self
     }
 
@@ -115,15 +138,13 @@ impl AssertionSigner {
     ///
     /// # Errors
     /// The problem, as the end of a sentence that begins with the name of the certificate.
-    pub(crate) fn certificate(mut self, certificate: &str, key: &str) -> Result<Self, String> {
-        let certificate = certificate_of(certificate)?;
-        let public = public_key(key).ok_or("needs an RSA private key")?;
-        // A certificate contains its public key in the same encoding.
-        let holds = |part: &[u8]| certificate.windows(part.len()).any(|w| w == part);
-        if !holds(&public) {
-            return Err("does not belong to the private key".to_owned());
+    pub(crate) fn certificate(mut self, bundle: &str) -> Result<Self, String> {
+        let all = certificates_of(bundle)?;
+        if self.private.kind != KeyKind::Rsa {
+            return Err("needs an RSA private key".to_owned());
         }
-        let thumbprint = digest(&SHA256, &certificate);
+        let own = all.iter().find(|one| self.private.belongs_to(one));
+        let thumbprint = digest(&SHA256, own.ok_or("does not belong to the private key")?);
         self.header.alg = Algorithm::PS256;
         self.header.x5t_s256 = Some(URL_SAFE_NO_PAD.encode(thumbprint));
         Ok(self)
@@ -141,52 +162,12 @@ impl AssertionSigner {
     }
 }
 
-/// Replaces `\n` by line breaks: shells and environment files often escape them.
-fn unescaped(pem: &str) -> Zeroizing<String> {
-    Zeroizing::new(pem.replace("\\n", "\n"))
-}
-
-/// The private key in a PEM text, which can also contain the certificate (the Azure CLI writes such files). Without a
-/// private key, the whole text.
-fn private_key(pem: &str) -> Zeroizing<String> {
-    const END: &str = "-----END ";
-    let mut rest = pem;
-    while let Some(begin) = rest.find("-----BEGIN ") {
-        let block = &rest[begin..];
-        let Some((label, length)) = block.find(END).and_then(|end| {
-            let label = end + END.len();
-            let close = label + block[label..].find("-----")?;
-            Some((&block[label..close], close + "-----".len()))
-        }) else {
-            break;
-        };
-        if label.ends_with("PRIVATE KEY") {
-            return Zeroizing::new(block[..length].to_owned());
-        }
-        rest = &block[length..];
-    }
-    Zeroizing::new(pem.to_owned())
-}
-
-/// Parses the first certificate in `pem`.
+/// Parses the certificates in a text.
 ///
 /// # Errors
 /// The problem, as the end of a sentence that begins with the name of the certificate.
-pub(crate) fn certificate_of(pem: &str) -> Result<CertificateDer<'static>, String> {
-    CertificateDer::from_pem_slice(unescaped(pem).as_bytes())
-        .map_err(|_| "contains no certificate in valid PEM".to_owned())
-}
-
-/// The public part of an RSA key, encoded as in certificates.
-fn public_key(pem: &str) -> Option<Vec<u8>> {
-    let key = PrivateKeyDer::from_pem_slice(unescaped(pem).as_bytes()).ok()?;
-    let pair = match &key {
-        PrivateKeyDer::Pkcs8(key) => RsaKeyPair::from_pkcs8(key.secret_pkcs8_der()).ok()?,
-        PrivateKeyDer::Pkcs1(key) => RsaKeyPair::from_der(key.secret_pkcs1_der()).ok()?,
-        _ => return None,
-    };
-    let public: PublicKeyX509Der<'_> = pair.public_key().as_der().ok()?;
-    Some(public.as_ref().to_vec())
+pub(crate) fn certificates_of(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
+    certificates(text.as_bytes()).map_err(|problem| problem.to_string())
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -273,7 +254,7 @@ mod tests {
     #[test]
     fn a_key_that_cannot_sign_is_refused_without_showing_it() {
         for (pem, why) in [
-            ("hunter2", "not in PEM"),
+            ("hunter2", "contains no private key"),
             (
                 "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----",
                 "not a supported private key",
@@ -282,7 +263,7 @@ mod tests {
                 "-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----",
                 "not a supported private key",
             ),
-            ("-----BEGIN PRIVATE KEY-----", "not a supported private key"),
+            ("-----BEGIN PRIVATE KEY-----", "cut off"),
         ] {
             let problem = AssertionSigner::new(pem).err().unwrap();
             assert!(
@@ -301,9 +282,7 @@ mod tests {
             .unwrap();
         let (mine, other) = (key.serialize_pem(), pem(&rcgen::PKCS_RSA_SHA256));
         let with = |key: &str, certificate: &str| {
-            AssertionSigner::new(key)
-                .unwrap()
-                .certificate(certificate, key)
+            AssertionSigner::new(key).unwrap().certificate(certificate)
         };
         let signer = with(&mine, &certificate.pem()).unwrap();
         assert_eq!(signer.header.alg, Algorithm::PS256);

@@ -48,7 +48,8 @@ impl ErrorClassifier<'_> {
                 None,
             ),
             NoAnswer::Unsent { cause, retry_after } => {
-                self.failure(FailureClass::Unsent, &cause, "", retry_after)
+                let remedy = crate::transport::trust::remedy(&cause);
+                self.failure(FailureClass::Unsent, &cause, remedy, retry_after)
             }
             NoAnswer::Lost { cause } => self.failure(self.lost(), &cause, "", None),
         }

@@ -66,7 +66,7 @@ pub use web::WebClient;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A CA certificate cannot be parsed.
-    #[error("issuers.ca_files: not a PEM certificate: {0}")]
+    #[error("issuers.ca_files: cannot use a file: {0}")]
     Certificate(String),
     /// A limit of zero would prevent every mint.
     #[error("issuers.{0} must not be 0")]

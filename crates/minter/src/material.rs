@@ -139,7 +139,7 @@ pub enum MaterialFormat {
     Line,
     /// Several lines of text.
     Text,
-    /// One or more PEM blocks.
+    /// A key or certificates: PEM, a JWK, or DER in base64. The field's own check reads them.
     Pem,
     /// A JSON object.
     Json,
@@ -156,12 +156,7 @@ pub enum MaterialFormat {
 impl MaterialFormat {
     fn check(self, text: &str) -> Result<(), String> {
         match self {
-            Self::Text => block(text),
-            Self::Pem if text.contains("-----BEGIN ") => block(text),
-            Self::Pem => {
-                block(text)?;
-                Err("is not in PEM: it has no line that starts with -----BEGIN".to_owned())
-            }
+            Self::Text | Self::Pem => block(text),
             Self::Json => block(text).and_then(|()| object(text).map(drop)),
             Self::Line => line(text),
             Self::Url => {
@@ -404,7 +399,7 @@ mod tests {
         for (format, good, bad) in [
             (MaterialFormat::Line, "x y", &["", "x\n", "x\ny"][..]),
             (MaterialFormat::Text, "x\ny", &["", " \n"]),
-            (MaterialFormat::Pem, "-----BEGIN X-----\n", &["", "MIIE"]),
+            (MaterialFormat::Pem, "-----BEGIN X-----\n", &["", " \n"]),
             (MaterialFormat::Json, "{\"a\": 1}\n", &["", "[]", "{", "a"]),
             (
                 MaterialFormat::Url,

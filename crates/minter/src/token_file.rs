@@ -2,7 +2,6 @@
 //! file is read for each mint, on the replica that runs it. Only the directories in the configuration are
 //! allowed, so that material cannot make a replica read other files.
 
-use std::io::Read;
 use std::path::Path;
 
 use evermint_core::id::Workspace;
@@ -13,9 +12,6 @@ use crate::allowed_workspaces::TokenDirectory;
 use crate::context::{Attempt, Setup};
 use crate::deadline::within_deadline;
 use crate::material::{FieldError, bad_material};
-
-/// Maximum file size in bytes.
-const FILE_MAX: usize = 64 * 1024;
 
 /// Reads token files.
 #[derive(Clone, Debug, Default)]
@@ -97,20 +93,13 @@ impl TokenFiles {
         if !resolved.metadata().is_ok_and(|meta| meta.is_file()) {
             return Err(unread("is not a regular file"));
         }
-        let file = std::fs::File::open(&resolved).map_err(|e| unread(cannot(&e)))?;
-        let mut bytes = zeroize::Zeroizing::new(Vec::with_capacity(FILE_MAX + 1));
-        let mut limited = file.take(FILE_MAX as u64 + 1);
-        limited
-            .read_to_end(&mut bytes)
-            .map_err(|e| unread(cannot(&e)))?;
-        let content = bytes.trim_ascii();
-        if content.is_empty() {
-            return Err(unread("is empty"));
+        match evermint_files::read_secret(&resolved) {
+            Ok(token) => Ok(Secret::from(token.as_str())),
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                Err(self::unread(field, &format!("cannot be used: {error}")))
+            }
+            Err(error) => Err(unread(cannot(&error))),
         }
-        if bytes.len() > FILE_MAX {
-            return Err(unread("is too long for a token"));
-        }
-        Ok(Secret::new(content))
     }
 }
 
@@ -173,7 +162,11 @@ mod tests {
             std::fs::write(dir.join("token"), " t.o.k\n").unwrap();
         }
         std::fs::write(allowed.join("empty"), "\n").unwrap();
-        std::fs::write(allowed.join("long"), "x".repeat(FILE_MAX + 1)).unwrap();
+        std::fs::write(
+            allowed.join("long"),
+            "x".repeat(evermint_files::SECRET_MAX + 1),
+        )
+        .unwrap();
         // The directory layout of Kubernetes.
         symlink(allowed.join("token"), allowed.join("link")).unwrap();
         symlink(other.join("token"), allowed.join("out")).unwrap();

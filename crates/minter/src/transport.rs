@@ -214,11 +214,7 @@ impl Transport {
         }
         let rules = EndpointRules::new(config);
         let resolver = resolver(&rules);
-        let mut certificates = Vec::new();
-        for pem in &config.ca_certificates {
-            let parsed = reqwest::Certificate::from_pem_bundle(pem.as_bytes());
-            certificates.extend(parsed.map_err(|e| Error::Certificate(root_cause(&e)))?);
-        }
+        let tls = trust::with(&config.ca_certificates)?;
         let builder = || {
             let builder = reqwest::Client::builder()
                 .user_agent(concat!("evermint/", env!("CARGO_PKG_VERSION")))
@@ -234,9 +230,9 @@ impl Transport {
                 .no_deflate()
                 .referer(false)
                 .connect_timeout(Duration::from_millis(config.connect_timeout_ms));
-            match certificates.is_empty() {
-                true => builder,
-                false => builder.tls_certs_merge(certificates.clone()),
+            match &tls {
+                None => builder,
+                Some(tls) => builder.tls_backend_preconfigured(tls.clone()),
             }
         };
         let failed = |e: reqwest::Error| Error::Client(root_cause(&e));
@@ -471,6 +467,7 @@ fn inflate(mut from: impl Read, to: &mut Zeroizing<Vec<u8>>) -> std::io::Result<
 
 mod explain;
 mod reach;
+pub(crate) mod trust;
 
 fn unsent(cause: String) -> NoAnswer {
     NoAnswer::Unsent {
@@ -508,7 +505,7 @@ fn describe(issuer: &str, error: &reqwest::Error, is_unsent: bool) -> NoAnswer {
     let why = if error.is_timeout() && error.is_connect() {
         "the connection was not established in time".to_owned()
     } else {
-        root_cause(error)
+        trust::explain(root_cause(error))
     };
     if is_unsent {
         unsent(format!("cannot reach {issuer}: {why}"))

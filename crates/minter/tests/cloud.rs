@@ -494,7 +494,7 @@ fn every_problem_of_an_installation_is_named_with_its_field() {
     let found = problems(&minter, &bad);
     for field in [
         "app_id is missing",
-        "private_key is not in PEM",
+        "private_key contains no private key in PEM",
         "installation_id is not a number",
         "repositories contains \"o/r\"",
         "repository_ids is not a number",

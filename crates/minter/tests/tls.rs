@@ -50,6 +50,26 @@ async fn an_issuer_of_a_trusted_authority_is_used() {
     assert_eq!(minted.unwrap().token.expose(), b"at-1");
 }
 
+/// `openssl req -x509` marks a certificate as a CA.
+#[tokio::test]
+async fn a_self_signed_issuer_is_used_once_the_remedy_is_followed() {
+    let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("a name");
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    let key = KeyPair::generate().expect("a key");
+    let own = params.self_signed(&key).expect("a certificate");
+    let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
+    let config = ServerConfig::builder().with_no_client_auth();
+    let config = config.with_single_cert(vec![own.der().clone()], key);
+    let tls = TlsAcceptor::from(Arc::new(config.expect("they fit")));
+    let issuer = Issuer::start_tls(Reply::Raw(json(200, TOKEN)), tls).await;
+    let (other, _) = authority("127.0.0.1");
+    let sent = refresh(&trusting(&other), &issuer.url, Deadline::after(20_000)).await;
+    let failure = sent.unwrap_err();
+    assert!(failure.remedy.contains("issuers.ca_files"), "{failure:?}");
+    let minted = refresh(&trusting(&own.pem()), &issuer.url, Deadline::after(20_000)).await;
+    assert_eq!(minted.unwrap().token.expose(), b"at-1");
+}
+
 #[tokio::test]
 async fn an_issuer_that_cannot_prove_itself_is_sent_nothing() {
     let (ca, _) = authority("127.0.0.1");

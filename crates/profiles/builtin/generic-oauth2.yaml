@@ -22,6 +22,11 @@ credentials:
             aliases: [OAUTH_CLIENT_SECRET, CLIENT_SECRET]
             description: The client's secret; a public client has none
             secret: true
+          - name: client_private_key
+            description: The client's key, in place of a secret (private_key_jwt)
+            secret: true
+          - name: client_key_id
+            description: The id of that key; the kid of a JWK by default
           - name: client_auth
             description: How the client proves itself; client_secret_post by default
             one_of: [client_secret_post, client_secret_basic, private_key_jwt]
@@ -41,6 +46,11 @@ credentials:
             aliases: [OAUTH_CLIENT_SECRET, CLIENT_SECRET]
             description: The client's secret, unless a key or a file proves the client
             secret: true
+          - name: client_private_key
+            description: The client's key, in place of a secret (private_key_jwt)
+            secret: true
+          - name: client_key_id
+            description: The id of that key; the kid of a JWK by default
           - name: client_auth
             description: How the client proves itself; client_secret_post by default
             one_of: [client_secret_post, client_secret_basic, private_key_jwt]

@@ -14,7 +14,11 @@ credentials:
         material:
           - {name: client_id, aliases: [OKTA_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [OKTA_CLIENT_SECRET], required: true, secret: true}
+          - {name: client_private_key, aliases: [OKTA_PRIVATE_KEY, OKTA_CLIENT_PRIVATEKEY], description: In place of client_secret, secret: true}
+          - {name: client_key_id, aliases: [OKTA_KEY_ID, OKTA_CLIENT_PRIVATEKEYID]}
           - {name: client_auth, default: client_secret_basic}
+          # With this setting, a private key is used at this server, and not at the org's.
+          - {name: OKTA_AUTHORIZATION_SERVER, aliases: [authorization_server], format: segment}
       - strategy: oauth2-refresh-token
         token_url: https://{OKTA_ORG}.okta.com/oauth2/{OKTA_AUTHORIZATION_SERVER}/v1/token
         revoke_url: https://{OKTA_ORG}.okta.com/oauth2/{OKTA_AUTHORIZATION_SERVER}/v1/revoke
@@ -26,6 +30,21 @@ credentials:
           - {name: client_secret, aliases: [OKTA_CLIENT_SECRET], required: true, secret: true}
           - {name: refresh_token, aliases: [OKTA_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
+          - {name: OKTA_AUTHORIZATION_SERVER, aliases: [authorization_server], format: segment}
+  # Only the org authorization server mints tokens for Okta's own API, and only for service apps with a key:
+  # https://developer.okta.com/docs/guides/implement-oauth-for-okta-serviceapp/main/
+  - name: service_app_token
+    description: A token of a service app for Okta's own API; name its scopes, such as okta.users.read
+    env_vars: [OKTA_SERVICE_APP_TOKEN]
+    auth_style: bearer
+    refresh:
+      - strategy: oauth2-client-credentials
+        token_url: https://{OKTA_ORG}.okta.com/oauth2/v1/token
+        replay: reusable
+        material:
+          - {name: client_id, aliases: [OKTA_CLIENT_ID], required: true}
+          - {name: client_private_key, aliases: [OKTA_PRIVATE_KEY, OKTA_CLIENT_PRIVATEKEY], description: "The app's key, as a JWK or in PEM", required: true, secret: true}
+          - {name: client_key_id, aliases: [OKTA_KEY_ID, OKTA_CLIENT_PRIVATEKEYID]}
 config:
   - {name: OKTA_ORG, aliases: [org], description: The name of the org before .okta.com, required: true, format: label}
   - {name: OKTA_AUTHORIZATION_SERVER, aliases: [authorization_server], description: The id of the authorization server, format: segment, default: default}

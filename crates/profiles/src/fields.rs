@@ -172,7 +172,17 @@ impl<'a> Fields<'a> {
 
     /// Returns `false` if the entry is missing.
     pub(crate) fn flag(&mut self, name: &str) -> bool {
-        self.unquoted(name, "must be true or false") == Some(true)
+        let Some(field) = self.take(name) else {
+            return false;
+        };
+        // YAML 1.2 has three spellings of `true`; YAML 1.1 and its tools also write `yes` and `on`.
+        let word = field.node.unquoted().map(str::to_ascii_lowercase);
+        let flag = match word.as_deref() {
+            Some("true" | "yes" | "on") => Some(true),
+            Some("false" | "no" | "off") => Some(false),
+            _ => None,
+        };
+        field.require(flag, "must be true or false, without quotes") == Some(true)
     }
 
     /// Reads a positive number; 0 counts as missing.

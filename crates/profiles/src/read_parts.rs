@@ -95,8 +95,9 @@ fn json(node: &YamlNode) -> serde_json::Value {
     match &node.value {
         YamlValue::Scalar { .. } if node.is_null() => serde_json::Value::Null,
         YamlValue::Scalar { text, quoted: true } => text.as_str().into(),
-        YamlValue::Scalar { text, .. } => match (text.parse::<bool>(), text.parse::<i64>()) {
-            (Ok(flag), _) => flag.into(),
+        YamlValue::Scalar { text, .. } => match (text.as_str(), text.parse::<i64>()) {
+            ("true" | "True" | "TRUE", _) => true.into(),
+            ("false" | "False" | "FALSE", _) => false.into(),
             (_, Ok(number)) if number.to_string() == *text => number.into(),
             _ => text.as_str().into(),
         },

@@ -86,7 +86,7 @@ pub fn documents(text: &str) -> Result<Vec<YamlNode>, Finding> {
     let mut documents = Vec::new();
     let mut stack: Vec<Open> = Vec::new();
     let mut nodes = 0;
-    let mut parser = Parser::new_from_str(text);
+    let mut parser = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| {
             refuse(&format!("is not valid YAML: {}", error.info())).at(error.marker().line())

@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::fs::File;
-use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
@@ -11,13 +10,11 @@ use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD, URL_SAFE, URL_SAFE_NO_PAD};
 use evermint_core::secret::Secret;
+use evermint_files::{SECRET_MAX, decode, read_from, shown, trim};
 use zeroize::Zeroizing;
 
 use crate::aead::{Cipher, KEY_LEN, random};
 use crate::{Error, command};
-
-/// Maximum size of a key file in bytes.
-const FILE_MAX: u64 = 4096;
 
 /// The key that wraps data keys. It never enters the cluster's state.
 ///
@@ -50,7 +47,7 @@ impl Kek {
     /// [`Error::KekFile`], [`Error::KekFileOpen`] or [`Error::KekMalformed`].
     pub fn from_file(path: &Path, access: FileAccess) -> Result<Self, Error> {
         let unreadable = |source| Error::KekFile {
-            path: path.to_owned(),
+            path: shown(path).into(),
             source,
         };
         let file = File::open(path).map_err(unreadable)?;
@@ -62,10 +59,7 @@ impl Kek {
                 mode,
             });
         }
-        let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_MAX as usize));
-        file.take(FILE_MAX)
-            .read_to_end(&mut bytes)
-            .map_err(unreadable)?;
+        let bytes = read_from(file, SECRET_MAX).map_err(unreadable)?;
         Self::parse(&bytes).map_err(|problem| Error::KekMalformed {
             origin: path.display().to_string(),
             problem,
@@ -146,7 +140,13 @@ impl Kek {
     }
 
     fn from_text(bytes: &[u8]) -> Result<Self, &'static str> {
-        let text = bytes.trim_ascii();
+        let text = decode(bytes).map_err(|_| {
+            "it is neither text nor exactly 32 raw bytes; an editor may have added a line break"
+        })?;
+        // Tools wrap long lines, group digits, and print JSON strings with their quotes.
+        let digits = trim(&text).trim_matches(['"', '\'']).split_whitespace();
+        let digits = Zeroizing::new(digits.collect::<String>());
+        let text = digits.as_bytes();
         if text.is_empty() {
             return Err("it is empty");
         }
@@ -202,8 +202,27 @@ mod tests {
             STANDARD.encode(RAW),
             format!("  {}\r\n", STANDARD.encode(RAW)),
             URL_SAFE_NO_PAD.encode(RAW),
+            format!("\u{feff}{} \r\n\r\n", STANDARD.encode(RAW)),
+            format!("\"{}\"\n", STANDARD.encode(RAW)),
+            format!("{}\n{}\n", hex::encode(&RAW[..30]), hex::encode(&RAW[30..])),
+            // UTF-16.
+            STANDARD
+                .encode(RAW)
+                .chars()
+                .flat_map(|c| [c, '\0'])
+                .collect(),
         ] {
             assert_eq!(read(text.as_bytes()).unwrap().name(), expected, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn raw_bytes_stay_the_key_even_if_they_look_like_a_mark_or_a_line_break() {
+        for start in [&b"\xef\xbb\xbf"[..], b"\xff\xfe", b" \n"] {
+            let mut raw = RAW;
+            raw[..start.len()].copy_from_slice(start);
+            raw[31] = b'\n';
+            assert_eq!(*read(&raw).unwrap().0, raw);
         }
     }
 

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use evermint_files::ListedServers;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
@@ -94,22 +93,20 @@ pub fn trusting(
     identity: Option<Arc<CertifiedKey>>,
 ) -> Result<ClientConfigs, Error> {
     let mut roots = RootCertStore::empty();
-    if let Some(pem) = pem {
-        for certificate in CertificateDer::pem_slice_iter(pem) {
-            let certificate = certificate.map_err(unusable)?;
-            roots.add(certificate).map_err(unusable)?;
-        }
-    } else {
+    let listed = pem.map(evermint_files::certificates).transpose();
+    let listed = listed.map_err(unusable)?.unwrap_or_default();
+    for certificate in &listed {
+        roots.add(certificate.clone()).map_err(unusable)?;
+    }
+    if pem.is_none() {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     if roots.is_empty() {
-        return Err(Error::Authorities(match pem {
-            Some(_) => "contains no certificate in PEM".to_owned(),
-            None => "the operating system has none".to_owned(),
-        }));
+        return Err(unusable("the operating system has none"));
     }
-    let servers = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
-    let config = client_config(servers.build().map_err(unusable)?, identity)?;
+    let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+    let servers = ListedServers::new(chains.build().map_err(unusable)?, listed);
+    let config = client_config(Arc::new(servers), identity)?;
     // The receiver keeps its value after the sender is dropped.
     Ok(watch::channel(Arc::new(config)).1)
 }

@@ -1,4 +1,4 @@
-//! Reloads certificates from PEM files, for example those of cert-manager.
+//! Reloads certificates from files, for example those of cert-manager.
 //!
 //! Changes are detected by content, so files may be rewritten, replaced or switched by a symbolic link.
 //! While certificate and key do not match, an update is incomplete, and the previous ones stay in use.
@@ -8,10 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
+use evermint_files::{CERTIFICATES_MAX, PrivateKey, Problem, leaf_first, shown};
 use rustls::RootCertStore;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::CertificateDer;
 use rustls::sign::CertifiedKey;
+use zeroize::Zeroizing;
 
 use crate::{Error, provider};
 
@@ -21,7 +22,7 @@ pub const RELOAD_EVERY: Duration = Duration::from_secs(2);
 /// Paths of a certificate, its key, and CA certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Files {
-    /// The certificate, followed by intermediate certificates.
+    /// The certificate and its intermediate certificates, in any order.
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
@@ -39,6 +40,20 @@ pub struct ParsedFiles {
     content: Digest,
 }
 
+impl ParsedFiles {
+    /// Why no replica would accept the certificate from a client or from another replica, if that is certain.
+    pub fn client_problem(&self) -> Option<&'static str> {
+        let is_ca = self
+            .identity
+            .cert
+            .first()
+            .is_some_and(evermint_files::is_ca);
+        is_ca.then_some(
+            "has CA:TRUE, so replicas refuse it; make it with `-addext basicConstraints=critical,CA:FALSE`",
+        )
+    }
+}
+
 impl Files {
     /// Reads and parses all files.
     ///
@@ -53,16 +68,14 @@ impl Files {
             content.update(part);
         }
         let chain = certificates(&self.certificate, &certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| Error::File {
-            path: self.key.clone(),
-            problem: "contains no private key in PEM".to_owned(),
-        })?;
+        let key = PrivateKey::parse(&key, None).map_err(|problem| wrong(&self.key, &problem))?;
+        let chain = leaf_first(chain, Some(&key));
         let roots = match (&self.ca, &ca) {
             (Some(path), Some(pem)) => Some(Arc::new(roots(path, pem)?)),
             _ => None,
         };
         Ok(ParsedFiles {
-            identity: Arc::new(CertifiedKey::from_der(chain, key, &provider())?),
+            identity: Arc::new(CertifiedKey::from_der(chain, key.der(), &provider())?),
             roots,
             content: content.finish(),
         })
@@ -109,19 +122,20 @@ fn roots(path: &Path, pem: &[u8]) -> Result<RootCertStore, Error> {
     Ok(roots)
 }
 
-fn certificates(path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let none = || Error::File {
-        path: path.to_owned(),
-        problem: "contains no certificate in PEM".to_owned(),
-    };
-    let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
-    let all = all.map_err(|_| none())?;
-    if all.is_empty() { Err(none()) } else { Ok(all) }
+fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, Error> {
+    evermint_files::certificates(bytes).map_err(|problem| wrong(path, &problem))
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    std::fs::read(path).map_err(|source| Error::Read {
+fn wrong(path: &Path, problem: &Problem) -> Error {
+    Error::File {
         path: path.to_owned(),
+        problem: problem.of(path),
+    }
+}
+
+fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, Error> {
+    evermint_files::read(path, CERTIFICATES_MAX).map_err(|source| Error::Read {
+        path: shown(path).into(),
         source,
     })
 }

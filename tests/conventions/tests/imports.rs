@@ -102,15 +102,17 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
     assert!(ours("evermint-proto").is_empty());
     assert!(ours("evermint-issuer").is_empty());
     assert!(ours("evermint-failpoint").is_empty());
-    assert_eq!(ours("evermint-seal"), ["evermint-core"]);
+    assert!(ours("evermint-files").is_empty());
+    assert_eq!(ours("evermint-seal"), ["evermint-core", "evermint-files"]);
     assert_eq!(ours("evermint-profiles"), ["evermint-core"]);
     assert_eq!(ours("evermint-clock"), ["evermint-core"]);
-    assert!(ours("evermint-tls").is_empty());
+    assert_eq!(ours("evermint-tls"), ["evermint-files"]);
     assert_eq!(
         ours("evermint-client"),
         [
             "evermint-clock",
             "evermint-core",
+            "evermint-files",
             "evermint-metrics",
             "evermint-proto",
             "evermint-tls"
@@ -118,7 +120,12 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
     );
     assert_eq!(
         ours("evermint-agent"),
-        ["evermint-client", "evermint-core", "evermint-metrics"]
+        [
+            "evermint-client",
+            "evermint-core",
+            "evermint-files",
+            "evermint-metrics"
+        ]
     );
     assert!(ours("evermint-metrics").is_empty());
     for pure in ["evermint-core", "evermint-protocol"] {

@@ -4,6 +4,9 @@
 //! `EVERMINT_REQUIRE_PROGRAMS` is set.
 #![allow(clippy::unwrap_used, reason = "tests")]
 
+#[path = "programs/written.rs"]
+mod written;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

@@ -1,6 +1,5 @@
 //! `evermint agent`: runs in a sandbox, beside an AI agent.
 
-use std::fs;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -309,10 +308,7 @@ impl AgentArgs {
         let endpoint = self.trace_endpoint.as_ref();
         let export = endpoint.map(|to| start_export(to, "evermint-agent", self.sandbox.clone()));
         let (spans, exported) = export.transpose()?.unzip();
-        let authorities = self.upstream_ca.as_deref().map(|path| {
-            fs::read(path)
-                .map_err(|error| usage(format!("cannot read {}: {error}", path.display())))
-        });
+        let authorities = self.upstream_ca.as_deref().map(crate::input::bundle);
         if let Some(unused) = proxies::unused(&self.proxies, "--proxies") {
             tracing::warn!("{unused}");
         }
@@ -329,7 +325,7 @@ impl AgentArgs {
             },
             metadata: self.metadata.clone(),
             metrics: self.metrics,
-            authorities: authorities.transpose()?.unwrap_or_default(),
+            authorities: authorities.transpose()?.unwrap_or_default().into(),
             proxies: proxies::read(&self.proxies, self.proxy_credentials_file.as_deref())?,
             limits: UpstreamLimits {
                 connect: self.connect_timeout.get(),

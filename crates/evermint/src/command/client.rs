@@ -14,7 +14,7 @@ use super::{DeleteArgs, GetArgs, ListArgs, PAGE, all_pages, delete_all};
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
-use crate::value::{read_file, unique};
+use crate::value::unique;
 use crate::view::client::ClientView;
 
 pub const EXAMPLES: &str = "\
@@ -169,9 +169,12 @@ impl ClientCreateArgs {
             })));
         }
         if !self.public_key.is_empty() {
-            let keys = self.public_key.iter().map(|path| read_file(path));
+            let keys = self
+                .public_key
+                .iter()
+                .map(|path| crate::input::public_keys(path));
             return Ok(Some(Login::PublicKey(v1::PublicKeyLogin {
-                keys: keys.collect::<Result<_>>()?,
+                keys: keys.collect::<Result<Vec<_>>>()?.concat(),
                 audience,
             })));
         }

@@ -1,6 +1,7 @@
 //! `evermint credential`: live tokens for unmodified programs, by each program's own protocol.
 
 mod aws;
+mod aws_config;
 mod docker;
 mod env;
 mod file;
@@ -8,6 +9,7 @@ mod gcloud;
 mod git;
 mod install;
 mod kubectl;
+mod program;
 
 use std::borrow::Cow;
 use std::io::Read;
@@ -127,7 +129,7 @@ impl CredentialSource {
     fn secret(&self) -> Result<Secret> {
         match (&self.client_secret_file, std::env::var(SECRET)) {
             (Some(path), _) => secret_file(path),
-            (None, Ok(secret)) => Ok(Secret::from(secret.trim())),
+            (None, Ok(secret)) => Ok(Secret::from(evermint_files::trim(&secret))),
             (None, Err(_)) => Err(usage(format!(
                 "the client's secret is missing: set {SECRET} or --client-secret-file"
             ))),
@@ -140,8 +142,13 @@ impl CredentialSource {
 
     /// Returns the command line of a helper with the same source, for the configuration of other programs.
     /// The client's secret is omitted.
-    fn command(&self, tool: &str, client: &ClientArgs) -> Result<Vec<String>> {
-        let program = std::env::current_exe()?;
+    fn command(
+        &self,
+        tool: &str,
+        more: &[(&str, Option<&str>)],
+        client: &ClientArgs,
+    ) -> Result<Vec<String>> {
+        let program = program::path()?;
         let mut words = vec![program.display().to_string()];
         words.extend(["credential", tool, "--provider", &self.provider].map(str::to_owned));
         let mut option = |name: &str, value: String| words.extend([name.to_owned(), value]);
@@ -160,6 +167,21 @@ impl CredentialSource {
             }
         }
         words.extend(client.options()?);
+        for (name, value) in more {
+            words.extend(
+                value
+                    .iter()
+                    .flat_map(|v| [(*name).to_owned(), (*v).to_owned()]),
+            );
+        }
+        // Paths that are not UTF-8 have a replacement character here.
+        let is_unfit = |c: char| c.is_control() || c == char::REPLACEMENT_CHARACTER;
+        if let Some(word) = words.iter().find(|word| word.contains(is_unfit)) {
+            return Err(usage(format!(
+                "{:?} cannot be written into a configuration: it contains a control character, or is not UTF-8",
+                evermint_files::shown(word.as_ref())
+            )));
+        }
         Ok(words)
     }
 
@@ -173,6 +195,13 @@ impl CredentialSource {
 fn read_request(program: &str) -> Result<String> {
     let text = std::io::read_to_string(std::io::stdin().lock().take(REQUEST_MAX));
     text.with_context(|| format!("cannot read {program}'s request from standard input"))
+}
+
+/// The host and port of an address that may have a scheme and a path, in lower case.
+fn host_of(address: &str) -> String {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    let host = rest.split('/').next().unwrap_or_default();
+    host.trim().to_ascii_lowercase()
 }
 
 /// The user name with which a host accepts a token as the password.

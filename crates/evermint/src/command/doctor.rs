@@ -10,8 +10,6 @@ use anyhow::{Context, Result, anyhow};
 use evermint_core::proxy::Proxies;
 use evermint_proto::v1;
 use evermint_proto::v1::Verdict;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -184,11 +182,10 @@ fn slowest_write(dir: &Path) -> Result<Duration> {
 
 /// Returns the certificate in a file that expires first.
 fn certificate(path: &Path, now_ms: u64, findings: &mut CheckResults) {
-    let shown = path.display();
+    let shown = evermint_files::shown(path);
     let end = || -> Result<u64> {
         let mut ends = Vec::new();
-        for certificate in CertificateDer::pem_file_iter(path)? {
-            let certificate = certificate?;
+        for certificate in crate::input::certificates(path)? {
             let (_, parsed) = x509_parser::parse_x509_certificate(&certificate)?;
             ends.push(u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0) * 1_000);
         }

@@ -232,11 +232,16 @@ fn within(directory: &Path) -> Result<Vec<PathBuf>> {
 
 fn text(path: &Path) -> Result<v1::ProfileText> {
     if path == Path::new("-") {
-        let yaml = std::io::read_to_string(std::io::stdin()).context("reading standard input")?;
+        let bytes = evermint_files::read_from(std::io::stdin(), evermint_files::TEXT_MAX);
+        let yaml = bytes.and_then(|bytes| Ok(evermint_files::decode(&bytes)?));
+        let yaml = yaml.context("reading standard input")?.to_string();
         let source = "(standard input)".to_owned();
         return Ok(v1::ProfileText { source, yaml });
     }
     let source = path.display().to_string();
-    let yaml = std::fs::read_to_string(path).with_context(|| format!("reading {source}"))?;
+    let yaml = evermint_files::read_text(path, evermint_files::TEXT_MAX);
+    let yaml = yaml
+        .with_context(|| format!("reading {source}"))?
+        .to_string();
     Ok(v1::ProfileText { source, yaml })
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::cli::ClientContext;
 use crate::duration::Time;
-use crate::value::read_file;
+use crate::input;
 use crate::view::token::IssuedToken;
 
 #[derive(Args, Debug)]
@@ -30,7 +30,7 @@ pub struct IssueArgs {
 }
 
 pub(super) async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()> {
-    let certificate = args.certificate.as_deref().map(read_file).transpose()?;
+    let certificate = args.certificate.as_deref().map(input::bundle).transpose()?;
     let request = v1::IssueSandboxTokenRequest {
         workspace: client.workspace.clone(),
         sandbox: args.sandbox,

@@ -75,7 +75,7 @@ impl AdminTokenFile {
 }
 
 fn read(path: &Path) -> Result<Secret> {
-    let name = path.display();
+    let name = evermint_files::shown(path);
     let advice = "make one with `openssl rand -hex 32`, in a file that only its owner may read";
     let cannot = |error| {
         advised(
@@ -90,12 +90,11 @@ fn read(path: &Path) -> Result<Secret> {
             format!("`chmod 600 {name}`"),
         ));
     }
-    let text = Secret::from(std::fs::read_to_string(path).map_err(cannot)?);
-    let token = text.expose_str().unwrap_or_default().trim();
+    let token = evermint_files::read_token(path).map_err(cannot)?;
     if token.len() < TOKEN_MIN {
         return Err(usage(format!(
             "the admin token in {name} is shorter than {TOKEN_MIN} characters"
         )));
     }
-    Ok(Secret::from(token))
+    Ok(Secret::from(token.as_str()))
 }

@@ -16,9 +16,9 @@ use evermint_seal::Keyring;
 
 use crate::admin::OpenId;
 use crate::exit::advised;
+use crate::input;
 use crate::proxies;
 use crate::settings::{PeerTls, Settings};
-use crate::value::read_file;
 
 /// Accepted difference between the clock of the OpenID provider and the cluster's.
 const OIDC_LEEWAY: Duration = Duration::from_secs(30);
@@ -36,7 +36,10 @@ const CONNECTIONS_PER_PEER_MIN: usize = 1_024;
 const FIRST_DATA_KEY: DataKeyId = DataKeyId(1);
 
 pub(super) fn issuers(settings: &Settings) -> Result<evermint_minter::Config> {
-    let ca_certificates = settings.issuers_ca_files.iter().map(|path| read_file(path));
+    let ca_certificates = settings
+        .issuers_ca_files
+        .iter()
+        .map(|path| input::bundle(path));
     Ok(evermint_minter::Config {
         allow_loopback: settings.issuers_allow_loopback,
         allow_networks: settings.issuers_allow_networks.clone(),
@@ -121,8 +124,8 @@ fn files(settings: &Settings) -> Option<evermint_replica::PeerTlsFiles> {
 /// The join token, whose file may have been deleted after its use.
 fn join_token(path: Option<&Path>) -> Result<Option<PinnedJoinToken>> {
     let Some(path) = path else { return Ok(None) };
-    let file = path.display();
-    let token = match std::fs::read_to_string(path) {
+    let file = evermint_files::shown(path);
+    let token = match evermint_files::read_secret(path) {
         Ok(text) => PinnedJoinToken::parse(&text).map_err(|error| format!("{file} {error}")),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
             tracing::info!(path = %file, "there is no join token");

@@ -80,11 +80,11 @@ fn read(settings: &Settings) -> Result<Keyring> {
 
 fn from_file(path: &Path, access: FileAccess) -> Result<Kek> {
     if !path.exists() {
+        let path = evermint_files::shown(path);
         return Err(advised(
-            format!("there is no key-encryption key at {}", path.display()),
+            format!("there is no key-encryption key at {path}"),
             format!(
-                "`evermint keygen --out {}` for a new cluster; for one that exists, copy the file of another replica",
-                path.display()
+                "`evermint keygen --out {path}` for a new cluster; for one that exists, copy the file of another replica"
             ),
         ));
     }

@@ -11,6 +11,7 @@ mod docs;
 mod endpoints;
 mod errors;
 mod expiry;
+mod files;
 mod found;
 mod getting_started;
 mod identity;

@@ -73,6 +73,8 @@ impl Operations {
                 Err(problem) => validator.problem(field, problem),
             }
         }
+        let level = self.state().meta.feature_level;
+        super::key_material::complete(level, declared, &mut public, &mut secrets);
         let request = RefreshRequest {
             material: public,
             secrets,
@@ -84,6 +86,7 @@ impl Operations {
             (None, None) => None,
         };
         let plan = plan.map(|mut plan| {
+            super::key_material::waive_secret(&mut plan);
             // Profiles of other products can have material that the strategy does not take.
             plan.placed.extend(declared.iter().map(|m| m.name.clone()));
             let (policy, strategy) = (&self.ports.policy, plan.config.strategy);

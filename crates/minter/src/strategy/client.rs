@@ -15,7 +15,7 @@ use serde_json::Value;
 use url::form_urlencoded::byte_serialize;
 
 use super::entra;
-use crate::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, certificate_of};
+use crate::assertion::{ALGORITHMS, AssertionClaims, AssertionSigner, certificates_of};
 use crate::context::{Attempt, Setup};
 use crate::exchange::{ExchangeRequest, Proof, RequestAuth};
 use crate::form::{EncodedForm, basic};
@@ -59,7 +59,7 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
     ),
     MaterialField::secret(KEY, "the client's private key, for private_key_jwt")
         .format(MaterialFormat::Pem)
-        .checked(|pem| AssertionSigner::new(pem).map(drop)),
+        .checked(AssertionSigner::check),
     MaterialField::public(
         FILE,
         "a file on the replicas with a client assertion (workload identity)",
@@ -81,7 +81,7 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
         "the certificate of the client's private key, for Microsoft Entra",
     )
     .format(MaterialFormat::Pem)
-    .checked(|pem| certificate_of(pem).map(drop)),
+    .checked(|pem| certificates_of(pem).map(drop)),
     MaterialField::public(
         ASSERTION_AUDIENCE,
         "the audience of client assertions; default: the token endpoint",
@@ -239,7 +239,12 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
     let problem = "is always PS256 with a client_certificate; remove it";
     reject(has(ALGORITHM) && has(CERTIFICATE), ALGORITHM, problem);
     // An invalid key is reported by the check of its own field.
-    errors.extend(signer(material).err().filter(|error| error.field != KEY));
+    let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
+    errors.extend(
+        signer(material)
+            .err()
+            .filter(|e| e.field != KEY || is_key()),
+    );
     errors.extend(setup.check_path(FILE));
     errors
 }
@@ -413,9 +418,9 @@ fn header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
 /// The signer of client assertions. The error names the wrong field.
 fn signer(material: &Material<'_>) -> Result<AssertionSigner, FieldError> {
     let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM])?;
-    match material.get(CERTIFICATE).zip(material.get(KEY)) {
-        Some((certificate, pem)) => signer
-            .certificate(certificate, pem)
+    match material.get(CERTIFICATE) {
+        Some(certificate) => signer
+            .certificate(certificate)
             .map_err(|problem| FieldError::new(CERTIFICATE, problem)),
         None => Ok(signer),
     }

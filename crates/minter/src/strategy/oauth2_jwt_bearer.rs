@@ -45,7 +45,7 @@ const SCHEMA: StrategySchema = StrategySchema {
             MaterialField::secret(KEY, "the private key that signs the assertion")
                 .format(MaterialFormat::Pem)
                 .or(FILE)
-                .checked(|pem| AssertionSigner::new(pem).map(drop)),
+                .checked(AssertionSigner::check),
             MaterialField::public(
                 ISSUER,
                 "the issuer of the assertion (claim iss), as registered at the token issuer",
@@ -137,7 +137,8 @@ impl CredentialRefresher for OAuth2JwtBearer {
         let mut errors = material.check_either(FILE, &[KEY, ISSUER], &own);
         // An invalid key is reported by the check of its own field.
         let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM]);
-        errors.extend(signer.err().filter(|error| error.field != KEY));
+        let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
+        errors.extend(signer.err().filter(|error| error.field != KEY || is_key()));
         errors.extend(setup.check_path(FILE));
         errors.extend(client::check(setup));
         errors.extend(client::check_id(material));

@@ -98,6 +98,9 @@ impl Watched {
 
 /// Returns the server and the client configuration of mutual TLS.
 fn configs(material: &ParsedFiles) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
+    if let Some(problem) = material.client_problem() {
+        tracing::error!("the certificate in peer.tls_cert {problem}");
+    }
     let none = || Arc::new(RootCertStore::empty());
     let roots = material.roots.clone().unwrap_or_else(none);
     let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())

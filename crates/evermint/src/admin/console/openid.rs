@@ -11,8 +11,8 @@ use std::time::Duration;
 use axum::extract::{ConnectInfo, Query, State};
 use axum::http::{HeaderMap, HeaderValue, Uri, header};
 use axum::response::{IntoResponse as _, Redirect, Response};
+use evermint_client::TokenSource as _;
 use evermint_core::credential::RefreshConfig;
-use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use evermint_gateway::LocalLogin;
 use evermint_minter::{BrowserLogin, WebClient};
@@ -94,10 +94,9 @@ impl OpenId {
         let mut public = vec![("client_id", self.client_id.as_str())];
         let mut secrets = BTreeMap::new();
         if let Some(path) = &self.client_secret_file {
-            let text = tokio::fs::read_to_string(path).await.map(Secret::from);
-            let text = text.map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-            let secret = text.expose_str().unwrap_or_default().trim();
-            secrets.insert("client_secret".to_owned(), Secret::from(secret));
+            let secret = evermint_client::TokenFile::new(path).token().await;
+            let secret = secret.map_err(|error| format!("cannot read {error}"))?;
+            secrets.insert("client_secret".to_owned(), secret);
             // Each provider has to support it (RFC 6749 §2.3.1).
             public.push(("client_auth", "client_secret_basic"));
         }

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Result, anyhow};
 use serde_json::json;
 
-use super::{CredentialSource, read_request, username};
+use super::{CredentialSource, host_of, read_request, username};
 use crate::gateways::ClientArgs;
 use crate::{exit, out};
 
@@ -14,6 +14,11 @@ use crate::{exit, out};
 const NOT_FOUND: &str = "credentials not found in native keychain";
 /// The text for a request without a registry.
 const NO_SERVER: &str = "no credentials server URL";
+
+/// The name of Docker Hub in images, and in the configuration of podman.
+pub(super) const HUB: &str = "docker.io";
+/// The name by which docker looks up and asks for Docker Hub (`getAuthConfigKey` in docker/cli).
+const HUB_KEY: &str = "https://index.docker.io/v1/";
 
 #[derive(clap::Args, Debug)]
 pub struct DockerArgs {
@@ -46,11 +51,11 @@ impl DockerArgs {
 
     async fn answer(&self, client: &ClientArgs) -> Result<String> {
         let name = self.username.as_deref();
-        let name = name.unwrap_or_else(|| username(&self.host));
+        let name = name.unwrap_or_else(|| username(&registry(&self.host)));
         match self.operation.as_str() {
             "get" => {
                 let server = server()?;
-                if !host(&server).eq_ignore_ascii_case(host(&self.host)) {
+                if registry(&server) != registry(&self.host) {
                     return Err(anyhow!(NOT_FOUND));
                 }
                 let token = self.source.token(client).await?;
@@ -61,7 +66,10 @@ impl DockerArgs {
             // `docker login` stores the password that `get` gave it, `docker logout` erases it. Evermint keeps the
             // credential itself.
             "store" | "erase" => server().map(|_| String::new()),
-            "list" => Ok(format!("{}\n", json!({ &self.host: name }))),
+            "list" => Ok(format!(
+                "{}\n",
+                json!({ keys(&registry(&self.host))[0]: name })
+            )),
             "version" => Ok(format!("evermint {}\n", env!("CARGO_PKG_VERSION"))),
             other => Err(anyhow!("Unknown credential action `{other}`")),
         }
@@ -77,9 +85,22 @@ fn server() -> Result<String> {
 }
 
 /// The host of a registry, which docker names with or without scheme and path.
-fn host(server: &str) -> &str {
-    let server = server.split_once("://").map_or(server, |(_, rest)| rest);
-    server.split('/').next().unwrap_or_default()
+pub(super) fn registry(server: &str) -> String {
+    match host_of(server).as_str() {
+        "index.docker.io"
+        | "registry-1.docker.io"
+        | "registry.hub.docker.com"
+        | "hub.docker.com" => HUB.to_owned(),
+        host => host.to_owned(),
+    }
+}
+
+/// The names of a [`registry`] in `credHelpers`; docker's own is first.
+pub(super) fn keys(registry: &str) -> Vec<&str> {
+    match registry {
+        HUB => vec![HUB_KEY, HUB],
+        other => vec![other],
+    }
 }
 
 #[cfg(test)]
@@ -89,8 +110,11 @@ mod tests {
     #[test]
     fn a_registry_is_known_by_its_host() {
         for server in ["ghcr.io", "https://ghcr.io", "https://ghcr.io/v1/"] {
-            assert_eq!(host(server), "ghcr.io");
+            assert_eq!(registry(server), "ghcr.io");
         }
-        assert_eq!(host("127.0.0.1:5000"), "127.0.0.1:5000");
+        for server in [HUB_KEY, "Docker.io", "registry-1.docker.io"] {
+            assert_eq!(registry(server), HUB);
+        }
+        assert_eq!(registry("127.0.0.1:5000"), "127.0.0.1:5000");
     }
 }

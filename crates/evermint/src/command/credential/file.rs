@@ -12,12 +12,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{CredentialSource, SECRET, env};
+use super::env::{self, EnvFormat};
+use super::{CredentialSource, SECRET};
 use crate::gateways::ClientArgs;
+use crate::input::read_file;
 use crate::out::note;
 use crate::serve::Stop;
 use crate::tokens::{FetchedToken, TokenReader};
-use crate::value::read_file;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -71,6 +72,10 @@ enum FileFormat {
     Value,
     /// Environment variables, as `credential env` prints them.
     Env,
+    /// Environment variables for `docker run --env-file`.
+    Docker,
+    /// Environment variables for python-dotenv.
+    Dotenv,
 }
 
 /// Parses the name of a signal, with or without `SIG`.
@@ -99,6 +104,9 @@ impl FileArgs {
 
     async fn follow(&self, reader: &TokenReader) -> Result<()> {
         let mut last = reader.read().await?;
+        if matches!(self.format, FileFormat::Env) {
+            env::warn(&last);
+        }
         self.put(&last).await?;
         if self.once {
             return Ok(());
@@ -140,7 +148,9 @@ impl FileArgs {
     async fn put(&self, token: &FetchedToken) -> Result<()> {
         let content = match self.format {
             FileFormat::Value => Secret::from(token.value()),
-            FileFormat::Env => Secret::from(env::variables("", token)),
+            FileFormat::Env => Secret::from(env::variables(EnvFormat::Shell, token)?),
+            FileFormat::Docker => Secret::from(env::variables(EnvFormat::Docker, token)?),
+            FileFormat::Dotenv => Secret::from(env::variables(EnvFormat::Dotenv, token)?),
         };
         let present = std::fs::read(&self.out).map(Secret::new);
         if present.is_ok_and(|present| present.expose() == content.expose()) {

@@ -3,7 +3,7 @@
 
 use anyhow::{Result, bail};
 
-use super::{CredentialSource, read_request, username};
+use super::{CredentialSource, host_of, read_request, username};
 use crate::gateways::{ClientArgs, is_loopback};
 use crate::out;
 use crate::tokens::FetchedToken;
@@ -51,7 +51,8 @@ impl GitRequest {
     fn is_for(&self, host: &str) -> bool {
         let name = self.host.rsplit_once(':').map_or(&*self.host, |(n, _)| n);
         let is_private = self.protocol == "https" || (self.protocol == "http" && is_loopback(name));
-        is_private && self.host.eq_ignore_ascii_case(host)
+        let plain = |host: &str| host_of(host).trim_end_matches(":443").to_owned();
+        is_private && !has_path(host) && plain(&self.host) == plain(host)
     }
 }
 
@@ -64,13 +65,21 @@ impl GitArgs {
         }
         let token = self.source.token(client).await?;
         let name = self.username.or(request.username);
-        let name = name.as_deref().unwrap_or_else(|| username(&self.host));
+        let name = name
+            .as_deref()
+            .unwrap_or_else(|| username(&host_of(&self.host)));
         out::write(&answer(name, &token)?)
     }
 }
 
+/// Whether an address names a part of a host. Git does not tell helpers the path, so they cannot keep to it.
+pub(super) fn has_path(address: &str) -> bool {
+    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
+    rest.trim_end_matches('/').contains('/')
+}
+
 fn answer(username: &str, token: &FetchedToken) -> Result<String> {
-    if token.value().contains(['\n', '\0']) {
+    if token.value().contains(['\n', '\r', '\0']) {
         bail!(
             "the credential {} is not a password: it has several lines",
             token.key
@@ -95,6 +104,7 @@ mod tests {
                 "protocol=https\nhost=GitHub.com\nwwwauth[]=Basic realm=\"x\"\n",
                 true,
             ),
+            ("protocol=https\nhost=github.com:443\n", true),
             ("protocol=http\nhost=github.com\n", false),
             ("protocol=https\nhost=github.com.evil.example\n", false),
             ("protocol=https\nhost=github.com:8443\n", false),

@@ -4,7 +4,7 @@
 //! unchanged.
 
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write as _};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command as Process;
@@ -12,11 +12,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use clap::Subcommand;
+use evermint_core::admission::sha256;
+use serde::Serialize as _;
+use serde_json::ser::PrettyFormatter;
 use serde_json::{Map, Value, json};
 
-use super::{CredentialSource, SECRET, command_line};
-use crate::exit::{advised, report};
-use crate::gateways::ClientArgs;
+use super::{CredentialSource, SECRET, aws_config, command_line, docker, git, host_of};
+use crate::exit::{advised, report, usage};
+use crate::gateways::{ClientArgs, absolute, is_loopback};
 use crate::out::{self, note};
 
 /// Google's endpoint that exchanges tokens of external accounts.
@@ -25,6 +28,11 @@ const GOOGLE_STS: &str = "https://sts.googleapis.com/v1/token";
 const GOOGLE_TIMEOUT_MS: u32 = 60_000;
 /// Time for the first token after an installation.
 const TRIAL: Duration = Duration::from_secs(5);
+
+/// Maximum size of another program's configuration, in bytes.
+const CONFIGURATION_MAX: usize = 16 << 20;
+/// The beginning of the name of a program that Google's libraries call.
+const GOOGLE_LAUNCHER: &str = "evermint-gcloud-";
 
 /// The programs that can be configured.
 #[derive(Debug, Subcommand)]
@@ -37,6 +45,9 @@ pub enum InstallCommand {
         /// The host that gets the token, with its port if that is not 443.
         #[arg(long, default_value = "github.com", value_name = "HOST")]
         host: String,
+        /// User name for the token. The default fits the host.
+        #[arg(long, value_name = "NAME")]
+        username: Option<String>,
     },
     /// Add the helper to ~/.docker/config.json, for one registry, and write its program.
     Docker {
@@ -45,6 +56,9 @@ pub enum InstallCommand {
         /// The registry that gets the token.
         #[arg(long, value_name = "HOST")]
         host: String,
+        /// User name for the token. Docker Hub needs that of your account.
+        #[arg(long, value_name = "NAME")]
+        username: Option<String>,
         /// Directory for the program that docker calls. It must be in PATH.
         #[arg(long, value_name = "DIR")]
         bin_dir: Option<PathBuf>,
@@ -82,6 +96,9 @@ pub enum InstallCommand {
         /// The file; that of the application default credentials if not given.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
+        /// Directory for a small program that is needed if a path contains spaces; ~/.local/bin if not given.
+        #[arg(long, value_name = "DIR")]
+        bin_dir: Option<PathBuf>,
     },
 }
 
@@ -102,15 +119,31 @@ impl InstallCommand {
         let installer = Installer {
             dry_run: common.dry_run,
         };
-        let helper = |tool: &str| source.command(tool, client);
+        let helper = |tool: &str| source.command(tool, &[], client);
+        let helper_for = |tool: &str, host: &str, username: &Option<String>| {
+            let more = [("--host", Some(host)), ("--username", username.as_deref())];
+            source.command(tool, &more, client)
+        };
         match &self {
-            Self::Git { host, .. } => installer.git(helper("git")?, host)?,
-            Self::Docker { host, bin_dir, .. } => {
-                let dir = match bin_dir {
-                    Some(dir) => dir.clone(),
-                    None => home()?.join(".local/bin"),
-                };
-                installer.docker(helper("docker")?, host, &dir)?;
+            Self::Git { host, username, .. } => {
+                let (scheme, host) = git_host(host)?;
+                let words = helper_for("git", &host, username)?;
+                installer.git(&words, &format!("{scheme}://{host}"))?;
+            }
+            Self::Docker {
+                host,
+                username,
+                bin_dir,
+                ..
+            } => {
+                let host = checked_host(docker::registry(host))?;
+                let words = helper_for("docker", &host, username)?;
+                installer.docker(&words, &host, &bin(bin_dir.as_deref())?)?;
+                if host == docker::HUB && username.is_none() {
+                    note(
+                        "warning: Docker Hub takes a token only with the name of its account: install again with --username",
+                    );
+                }
             }
             Self::Aws { profile, .. } => {
                 let profile = profile.as_deref().unwrap_or(&source.provider);
@@ -125,15 +158,18 @@ impl InstallCommand {
                 audience,
                 service_account,
                 file,
+                bin_dir,
                 ..
             } => {
-                let command = command_line(&helper("gcloud")?);
-                let account = external_account(&command, audience, service_account.as_deref());
                 let file = match file {
-                    Some(file) => file.clone(),
+                    Some(file) => PathBuf::from(absolute(file)?),
                     None => configured_path("CLOUDSDK_CONFIG", ".config/gcloud")?
                         .join("application_default_credentials.json"),
                 };
+                check_replaceable(&file)?;
+                let words = helper("gcloud")?;
+                let command = installer.google_command(&words, &file, bin_dir.as_deref())?;
+                let account = external_account(&command, audience, service_account.as_deref());
                 installer.gcloud(&file, &account)?;
             }
         }
@@ -183,9 +219,12 @@ struct Installer {
 }
 
 impl Installer {
-    /// Writes a file if its text differs. Shows the new lines.
-    fn write(&self, path: &Path, text: &str, mode: u32) -> Result<()> {
-        let present = read(path)?.unwrap_or_default();
+    /// Writes a file if its text differs. Shows `added`, and no other part of the file, which may contain secrets.
+    fn write(&self, path: &Path, text: &str, added: &str, mode: u32) -> Result<()> {
+        let present = match fs::read(path) {
+            Ok(bytes) => String::from_utf8(bytes).unwrap_or_default(),
+            Err(_) => String::new(),
+        };
         if present == text {
             return out::write(&format!("{} has it already\n", path.display()));
         }
@@ -195,19 +234,23 @@ impl Installer {
             "changed"
         };
         let mut told = format!("{verb} {}\n", path.display());
-        let is_there = |line: &&str| present.lines().any(|l| l == *line);
-        for line in text.lines().filter(|line| !is_there(line)) {
+        for line in added.lines() {
             told.push_str(&format!("  + {line}\n"));
-        }
-        let is_kept = |line: &&str| text.lines().any(|l| l == *line);
-        for line in present.lines().filter(|line| !is_kept(line)) {
-            told.push_str(&format!("  - {line}\n"));
         }
         if !self.dry_run {
             replace(path, text, mode)
                 .with_context(|| format!("cannot write {}", path.display()))?;
         }
         out::write(&told)
+    }
+
+    /// Writes a program that runs a command with more arguments.
+    fn launcher(&self, path: &Path, tool: &str, words: &[String]) -> Result<()> {
+        let script = format!(
+            "#!/bin/sh\n# Written by `evermint credential install {tool}`.\nexec {} \"$@\"\n",
+            command_line(words)
+        );
+        self.write(path, &script, &script, 0o755)
     }
 
     /// Runs a program that changes its own configuration.
@@ -227,10 +270,9 @@ impl Installer {
 
     /// Adds the helper after an empty one, which disables all helpers before it. So no other helper stores a copy
     /// of the token.
-    fn git(&self, mut words: Vec<String>, host: &str) -> Result<()> {
-        words.extend(["--host".to_owned(), host.to_owned()]);
-        let helper = format!("!{}", command_line(&words));
-        let key = format!("credential.https://{host}.helper");
+    fn git(&self, words: &[String], url: &str) -> Result<()> {
+        let helper = format!("!{}", command_line(words));
+        let key = format!("credential.{url}.helper");
         let present = output(&["git", "config", "--global", "--get-all", &key])?;
         let present = String::from_utf8_lossy(&present.stdout).into_owned();
         let former = present
@@ -254,31 +296,34 @@ impl Installer {
     }
 
     /// Docker finds helpers by name in PATH and gives them no arguments, so each registry has a small program.
-    fn docker(&self, mut words: Vec<String>, host: &str, dir: &Path) -> Result<()> {
+    fn docker(&self, words: &[String], host: &str, dir: &Path) -> Result<()> {
         let suffix = format!("evermint-{}", host.replace(':', "-"));
-        words.extend(["--host".to_owned(), host.to_owned()]);
-        let script = format!(
-            "#!/bin/sh\n# Written by `evermint credential install docker`.\nexec {} \"$@\"\n",
-            command_line(&words)
-        );
-        self.write(
-            &dir.join(format!("docker-credential-{suffix}")),
-            &script,
-            0o755,
-        )?;
         let path = configured_path("DOCKER_CONFIG", ".docker")?.join("config.json");
-        let mut config = match read(&path)? {
-            Some(text) => serde_json::from_str::<Map<String, Value>>(&text)
-                .with_context(|| format!("{} is not a JSON object", path.display()))?,
+        let mut config = match read(&path)?.filter(|text| !text.trim().is_empty()) {
+            // The parser's own error could quote a password.
+            Some(text) => serde_json::from_str::<Map<String, Value>>(&text).map_err(|error| {
+                let (path, line) = (path.display(), error.line());
+                let problem = format!("{path} is not a JSON object (line {line})");
+                advised(problem, "correct the file; nothing was changed")
+            })?,
             None => Map::new(),
         };
-        let helpers = config.entry("credHelpers").or_insert_with(|| json!({}));
-        let Value::Object(helpers) = helpers else {
+        let helpers = config.entry("credHelpers").or_insert(Value::Null);
+        if !helpers.is_object() && !helpers.is_null() {
             bail!("credHelpers in {} is not an object", path.display());
-        };
-        helpers.insert(host.to_owned(), suffix.into());
-        let text = format!("{}\n", serde_json::to_string_pretty(&config)?);
-        self.write(&path, &text, 0o600)?;
+        }
+        let mut added = String::new();
+        for key in docker::keys(host) {
+            helpers[key] = suffix.as_str().into();
+            added.push_str(&format!("credHelpers: {}\n", json!({ key: suffix })));
+        }
+        let program = dir.join(format!("docker-credential-{suffix}"));
+        self.launcher(&program, "docker", words)?;
+        // Docker indents with tabs, too.
+        let mut text = Vec::new();
+        let tabs = PrettyFormatter::with_indent(b"\t");
+        config.serialize(&mut serde_json::Serializer::with_formatter(&mut text, tabs))?;
+        self.write(&path, &(String::from_utf8(text)? + "\n"), &added, 0o600)?;
         let search = std::env::var_os("PATH").unwrap_or_default();
         if !std::env::split_paths(&search).any(|entry| entry == dir) {
             note(&format!(
@@ -290,10 +335,24 @@ impl Installer {
     }
 
     fn aws(&self, words: &[String], profile: &str) -> Result<()> {
+        if !aws_config::is_name(profile) {
+            return Err(usage(
+                "--profile must be a name without brackets, quotes, backslashes, # and ;",
+            ));
+        }
         let path = configured_path("AWS_CONFIG_FILE", ".aws/config")?;
         let process = command_line(words);
-        let present = read(&path)?.unwrap_or_default();
-        self.write(&path, &with_profile(&present, profile, &process), 0o600)
+        let text = aws_config::with_process(&read(&path)?.unwrap_or_default(), profile, &process);
+        let added = format!("profile {profile}: credential_process = {process}");
+        self.write(&path, &text, &added, 0o600)?;
+        let keys = configured_path("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials");
+        let keys = keys.and_then(|path| read(&path)).ok().flatten();
+        if let Some(name) = aws_config::preferred(&text, &keys.unwrap_or_default(), profile) {
+            note(&format!(
+                "warning: the profile {profile} has {name}, which the AWS tools use instead of the helper: remove it, or install with another --profile"
+            ));
+        }
+        Ok(())
     }
 
     fn kubectl(&self, words: &[String], user: &str, context: Option<&str>) -> Result<()> {
@@ -301,7 +360,7 @@ impl Installer {
         // kubectl replaces all arguments by these, so the command can be repeated.
         let arguments: Vec<_> = words[1..]
             .iter()
-            .map(|w| format!("--exec-arg={w}"))
+            .map(|w| format!("--exec-arg={}", csv_field(w)))
             .collect();
         let mut set = vec!["kubectl", "config", "set-credentials", user];
         set.extend([
@@ -313,6 +372,12 @@ impl Installer {
         self.run(&set)?;
         match context {
             Some(context) => {
+                let is_known = || output(&["kubectl", "config", "get-contexts", context]);
+                if is_known().is_ok_and(|known| !known.status.success()) {
+                    note(&format!(
+                        "warning: the context {context} is new and has no cluster: `kubectl config get-contexts` lists the others"
+                    ));
+                }
                 let user = format!("--user={user}");
                 self.run(&["kubectl", "config", "set-context", context, &user])
             }
@@ -325,22 +390,29 @@ impl Installer {
         }
     }
 
-    fn gcloud(&self, path: &Path, account: &Value) -> Result<()> {
-        if let Some(present) = read(path)? {
-            let present: Value = serde_json::from_str(&present).unwrap_or_default();
-            let command = &present["credential_source"]["executable"]["command"];
-            let is_ours = command
-                .as_str()
-                .is_some_and(|c| c.contains(" credential gcloud "));
-            if !is_ours {
-                return Err(advised(
-                    format!("{} has other credentials, which stay", path.display()),
-                    "give another file with --file, and name it in GOOGLE_APPLICATION_CREDENTIALS",
-                ));
-            }
+    /// Returns a command that all of Google's libraries run alike. The one for Java splits it at each space and
+    /// knows no quotes (`PluggableAuthHandler`), so a command that needs quotes goes into a program of its own.
+    fn google_command(&self, words: &[String], file: &Path, dir: Option<&Path>) -> Result<String> {
+        let line = command_line(words);
+        if line == words.join(" ") {
+            return Ok(line);
         }
+        let id = hex::encode(&sha256(file.as_os_str().as_encoded_bytes())[..4]);
+        let program = bin(dir)?.join(format!("{GOOGLE_LAUNCHER}{id}"));
+        let name = program.display().to_string();
+        if name.contains(|c: char| c.is_whitespace() || "\"'\\".contains(c)) {
+            note(
+                "warning: Google's library for Java cannot run a helper whose paths have spaces or quotes: install again with a --bin-dir that has none",
+            );
+            return Ok(line);
+        }
+        self.launcher(&program, "gcloud", words)?;
+        Ok(name)
+    }
+
+    fn gcloud(&self, path: &Path, account: &Value) -> Result<()> {
         let text = format!("{}\n", serde_json::to_string_pretty(account)?);
-        self.write(path, &text, 0o600)?;
+        self.write(path, &text, &text, 0o600)?;
         note(
             "Google's libraries run the helper only if GOOGLE_EXTERNAL_ACCOUNT_ALLOW_EXECUTABLES=1 is set",
         );
@@ -348,34 +420,51 @@ impl Installer {
     }
 }
 
-/// The AWS configuration with `credential_process` in a profile. All other lines stay.
-fn with_profile(present: &str, profile: &str, process: &str) -> String {
-    let header = match profile {
-        "default" => "[default]".to_owned(),
-        name => format!("[profile {name}]"),
+/// Refuses a file of Google's credentials that this command has not written.
+fn check_replaceable(path: &Path) -> Result<()> {
+    let Some(present) = read(path)?.filter(|text| !text.trim().is_empty()) else {
+        return Ok(());
     };
-    let setting = format!("credential_process = {process}");
-    let mut lines: Vec<&str> = present.lines().collect();
-    match lines.iter().position(|line| line.trim() == header) {
-        Some(start) => {
-            let is_header = |line: &&str| line.trim_start().starts_with('[');
-            let rest = &lines[start + 1..];
-            let length = rest.iter().position(is_header).unwrap_or(rest.len());
-            let is_setting =
-                |line: &&str| line.split('=').next().map(str::trim) == Some("credential_process");
-            match rest[..length].iter().position(is_setting) {
-                Some(at) => lines[start + 1 + at] = &setting,
-                None => lines.insert(start + 1, &setting),
-            }
-        }
-        None => {
-            if !lines.is_empty() {
-                lines.push("");
-            }
-            lines.extend([&*header, &*setting]);
-        }
+    let present: Value = serde_json::from_str(&present).unwrap_or_default();
+    let command = present["credential_source"]["executable"]["command"].as_str();
+    match command.is_some_and(|c| c.contains(" credential gcloud ") || c.contains(GOOGLE_LAUNCHER))
+    {
+        true => Ok(()),
+        false => Err(advised(
+            format!("{} has other credentials, which stay", path.display()),
+            "give another file with --file, and name it in GOOGLE_APPLICATION_CREDENTIALS",
+        )),
     }
-    lines.join("\n") + "\n"
+}
+
+/// The scheme and the host for git, from a host or its URL.
+fn git_host(address: &str) -> Result<(&'static str, String)> {
+    let host = checked_host(host_of(address))?;
+    let name = host.rsplit_once(':').map_or(&*host, |(name, _)| name);
+    let problem = match address.split_once("://").map(|(scheme, _)| scheme) {
+        _ if git::has_path(address) => "a helper serves all repositories of a host",
+        None | Some("https") => return Ok(("https", host)),
+        Some("http") if is_loopback(name) => return Ok(("http", host)),
+        Some(_) => "a token is sent only over HTTPS",
+    };
+    Err(usage(format!("{problem}: give --host {host}")))
+}
+
+fn checked_host(host: String) -> Result<String> {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.:[]".contains(c);
+    match !host.is_empty() && !host.starts_with('-') && host.chars().all(is_plain) {
+        true => Ok(host),
+        // The text is not repeated: a URL may contain a password.
+        false => Err(usage("--host must be HOST or HOST:PORT")),
+    }
+}
+
+/// kubectl reads each `--exec-arg` as a line of CSV.
+fn csv_field(word: &str) -> String {
+    match word.contains([',', '"']) {
+        true => format!("\"{}\"", word.replace('"', "\"\"")),
+        false => word.to_owned(),
+    }
 }
 
 /// The configuration of an executable-sourced external account.
@@ -403,17 +492,29 @@ fn home() -> Result<PathBuf> {
     home.context("the home directory is unknown: set HOME")
 }
 
+/// The directory for small programs.
+fn bin(given: Option<&Path>) -> Result<PathBuf> {
+    match given {
+        Some(dir) => Ok(absolute(dir)?.into()),
+        None => Ok(home()?.join(".local/bin")),
+    }
+}
+
 /// A program's configuration file or directory: from a variable, or below the home directory.
 fn configured_path(variable: &str, below_home: &str) -> Result<PathBuf> {
-    match std::env::var_os(variable) {
-        Some(path) => Ok(PathBuf::from(path)),
-        None => Ok(home()?.join(below_home)),
+    let Some(path) = std::env::var_os(variable).filter(|path| !path.is_empty()) else {
+        return Ok(home()?.join(below_home));
+    };
+    match Path::new(&path).strip_prefix("~") {
+        // botocore expands it; docker does not.
+        Ok(rest) if variable.starts_with("AWS_") => Ok(home()?.join(rest)),
+        _ => Ok(absolute(path.as_ref())?.into()),
     }
 }
 
 fn read(path: &Path) -> Result<Option<String>> {
-    match fs::read_to_string(path) {
-        Ok(text) => Ok(Some(text)),
+    match evermint_files::read_text(path, CONFIGURATION_MAX) {
+        Ok(text) => Ok(Some(text.to_string())),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -421,14 +522,21 @@ fn read(path: &Path) -> Result<Option<String>> {
 
 /// Replaces a file as a whole. A file that is there keeps its mode, and a link its target.
 fn replace(path: &Path, text: &str, mode: u32) -> Result<()> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    // The target of a link may be missing.
+    let target = || Some(path.parent()?.join(fs::read_link(path).ok()?));
+    let path = (fs::canonicalize(path).ok().or_else(target)).unwrap_or_else(|| path.to_owned());
     let dir = path.parent().context("the path has no directory")?;
     fs::create_dir_all(dir)?;
-    let mode = fs::metadata(&path).map_or(mode, |meta| meta.permissions().mode());
-    let file = tempfile::NamedTempFile::new_in(dir)?;
-    fs::write(file.path(), text)?;
+    let present = fs::metadata(&path).ok();
+    if present.as_ref().is_some_and(|meta| !meta.is_file()) {
+        bail!("it is not a regular file");
+    }
+    let mode = present.map_or(mode, |meta| meta.permissions().mode() | (mode & 0o100));
+    let mut file = tempfile::NamedTempFile::new_in(dir)?;
+    file.write_all(text.as_bytes())?;
     file.as_file()
         .set_permissions(fs::Permissions::from_mode(mode))?;
+    file.as_file().sync_all()?;
     file.persist(&path)?;
     Ok(())
 }
@@ -451,23 +559,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_is_added_or_changed_and_everything_else_stays() {
-        let new = "[profile prod]\ncredential_process = p\n";
-        assert_eq!(with_profile("", "prod", "p"), new);
-        assert_eq!(with_profile(new, "prod", "p"), new);
-        let present = "# mine\n[default]\nregion = a\n\n[profile prod]\nregion = b\n\n[profile other]\n\
-                       credential_process = theirs\n";
-        let changed = with_profile(present, "prod", "p");
-        let expected = present.replace(
-            "[profile prod]\n",
-            "[profile prod]\ncredential_process = p\n",
-        );
-        assert_eq!(changed, expected);
-        assert_eq!(
-            with_profile(&changed, "prod", "q"),
-            expected.replace("= p\n", "= q\n")
-        );
-        assert!(with_profile("", "default", "p").starts_with("[default]\n"));
+    fn a_host_for_git_may_be_a_url_but_no_part_of_a_host() {
+        for (given, scheme, host) in [
+            ("GitHub.com", "https", "github.com"),
+            ("https://git.test:8443/", "https", "git.test:8443"),
+            ("http://127.0.0.1:8080", "http", "127.0.0.1:8080"),
+        ] {
+            assert_eq!(git_host(given).unwrap(), (scheme, host.to_owned()));
+        }
+        for given in [
+            "",
+            "git.test/team",
+            "http://git.test",
+            "https://me:hunter2@git.test",
+        ] {
+            let error = git_host(given).unwrap_err().to_string();
+            assert!(
+                error.contains("--host") && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
     }
 
     #[test]
@@ -475,15 +586,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new/config");
         Installer { dry_run: true }
-            .write(&path, "a\n", 0o600)
+            .write(&path, "a\n", "", 0o600)
             .unwrap();
         assert!(!path.exists());
         let installer = Installer { dry_run: false };
-        installer.write(&path, "a\n", 0o600).unwrap();
+        installer.write(&path, "a\n", "", 0o600).unwrap();
         let mode = || fs::metadata(&path).unwrap().permissions().mode() & 0o777;
         assert_eq!(mode(), 0o600);
         fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).unwrap();
-        installer.write(&path, "b\n", 0o600).unwrap();
+        installer.write(&path, "b\n", "", 0o600).unwrap();
         assert_eq!(
             (mode(), fs::read_to_string(&path).unwrap()),
             (0o640, "b\n".into())

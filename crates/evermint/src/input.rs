@@ -1,0 +1,42 @@
+//! Reads the files that options and settings name. Each error is a usage error that names the file.
+
+use std::io;
+use std::path::Path;
+
+use anyhow::Result;
+use evermint_files::{CERTIFICATES_MAX, Problem, TEXT_MAX, certificates_pem, leaf_first, shown};
+use rustls::pki_types::CertificateDer;
+
+use crate::exit::usage;
+
+/// Reads a text.
+pub fn read_file(path: &Path) -> Result<String> {
+    let text = evermint_files::read_text(path, TEXT_MAX);
+    Ok(text.map_err(|error| cannot(path, &error))?.to_string())
+}
+
+/// Reads certificates, in the order of the file.
+pub fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
+    parse(path, evermint_files::certificates)
+}
+
+/// Reads certificates, and returns them in PEM with the leaf first. Nothing else in the file is returned, such
+/// as a private key.
+pub fn bundle(path: &Path) -> Result<String> {
+    Ok(certificates_pem(&leaf_first(certificates(path)?, None)))
+}
+
+/// Reads public keys, and returns each in PEM.
+pub fn public_keys(path: &Path) -> Result<Vec<String>> {
+    parse(path, evermint_files::public_keys)
+}
+
+fn parse<T>(path: &Path, parse: fn(&[u8]) -> Result<T, Problem>) -> Result<T> {
+    let bytes = evermint_files::read(path, CERTIFICATES_MAX);
+    let parsed = parse(&bytes.map_err(|error| cannot(path, &error))?);
+    parsed.map_err(|problem| usage(format!("{} {}", path.display(), problem.of(path))))
+}
+
+fn cannot(path: &Path, error: &io::Error) -> anyhow::Error {
+    usage(format!("cannot read {}: {error}", shown(path)))
+}

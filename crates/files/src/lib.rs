@@ -1,0 +1,32 @@
+//! Reads secrets, keys and certificates in the forms in which people get and save them.
+//!
+//! Each reader gives the same result as for a clean file, or names the cause. No error contains a part of the
+//! content. `docs/files.md` lists the forms.
+//!
+//! | for | use |
+//! | --- | --- |
+//! | text, a secret, a token | [`read_text`], [`read_secret`], [`read_token`] |
+//! | keys and certificates | [`read`], then [`PrivateKey::parse`], [`public_keys`] or [`certificates`] |
+//! | servers with a self-signed certificate | [`ListedServers`] |
+
+mod certificate;
+mod container;
+mod der;
+mod jwk;
+mod listed_servers;
+mod pem;
+mod private_key;
+mod problem;
+mod public_key;
+mod text;
+
+pub use certificate::{certificates, certificates_pem, is_ca, leaf_first};
+pub use container::binary_as_pem;
+pub use listed_servers::ListedServers;
+pub use private_key::{KeyKind, PrivateKey};
+pub use problem::{Problem, shown};
+pub use public_key::public_keys;
+pub use text::{
+    CERTIFICATES_MAX, SECRET_MAX, TEXT_MAX, decode, read, read_from, read_secret, read_text,
+    read_token, trim,
+};

@@ -1,0 +1,208 @@
+//! Reads files up to a limit, and decodes their text.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use zeroize::Zeroizing;
+
+use crate::Problem;
+
+/// Maximum size of a file with a secret or a token, in bytes.
+pub const SECRET_MAX: usize = 64 << 10;
+/// Maximum size of a file with settings, a profile or a value, in bytes.
+pub const TEXT_MAX: usize = 1 << 20;
+/// Maximum size of a file with certificates or keys, in bytes. The CA bundle of a system has about 250 KB.
+pub const CERTIFICATES_MAX: usize = 8 << 20;
+
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Reads a file of at most `max` bytes. It may be a pipe.
+///
+/// # Errors
+/// That of the operating system, or [`io::ErrorKind::InvalidData`] for a larger file.
+pub fn read(path: &Path, max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    read_from(File::open(path)?, max)
+}
+
+/// Reads at most `max` bytes, and stops at the next one.
+///
+/// # Errors
+/// See [`read`].
+pub fn read_from(from: impl Read, max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
+    // A buffer that grows would leave copies of a secret behind.
+    let mut bytes = Zeroizing::new(Vec::with_capacity(max.min(SECRET_MAX) + 1));
+    from.take(max as u64 + 1).read_to_end(&mut bytes)?;
+    match bytes.len() > max {
+        true => Err(Problem::new(format!("is too long: it holds more than {max} bytes")).into()),
+        false => Ok(bytes),
+    }
+}
+
+/// Reads a text of at most `max` bytes; see [`decode`].
+///
+/// # Errors
+/// See [`read`]; also if it is no text.
+pub fn read_text(path: &Path, max: usize) -> io::Result<Zeroizing<String>> {
+    Ok(decode(&read(path, max)?)?)
+}
+
+/// Reads a secret of any number of lines, without the space around it.
+///
+/// # Errors
+/// See [`read_text`]; also if it is empty.
+pub fn read_secret(path: &Path) -> io::Result<Zeroizing<String>> {
+    match trim(&read_text(path, SECRET_MAX)?) {
+        "" => Err(Problem::new("is empty").into()),
+        secret => Ok(Zeroizing::new(secret.to_owned())),
+    }
+}
+
+/// Reads a secret of one line, such as a bearer token or a password.
+///
+/// # Errors
+/// See [`read_secret`]; also if it has more lines.
+pub fn read_token(path: &Path) -> io::Result<Zeroizing<String>> {
+    let token = read_secret(path)?;
+    let problem = if token.contains(['\n', '\r']) {
+        "has several lines; keep only the secret, in one line"
+    } else if token.contains(|c: char| c.is_control() && c != '\t') {
+        "contains control characters, such as the colors of a terminal; keep only the secret"
+    } else {
+        return Ok(token);
+    };
+    Err(Problem::new(problem).into())
+}
+
+/// Removes white space at both ends, with the invisible characters that editors and web pages add.
+pub fn trim(text: &str) -> &str {
+    text.trim_matches(|c: char| {
+        c.is_whitespace() || matches!(c, BYTE_ORDER_MARK | '\u{200b}' | '\u{2060}' | '\u{1a}')
+    })
+}
+
+/// Decodes UTF-8, UTF-16 (which Windows PowerShell writes) or UTF-32, and removes the byte order mark.
+///
+/// # Errors
+/// If it is none of them. Other encodings cannot be told apart.
+pub fn decode(bytes: &[u8]) -> Result<Zeroizing<String>, Problem> {
+    let text = match bytes {
+        [0xff, 0xfe, 0, 0, ..] => utf32(bytes, u32::from_le_bytes),
+        [0, 0, 0xfe, 0xff, ..] => utf32(bytes, u32::from_be_bytes),
+        [0xff, 0xfe, ..] | [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
+        _ => Some(Zeroizing::new(utf8(bytes)?.to_owned())),
+    };
+    let text = text.ok_or_else(|| {
+        Problem::new("holds no text: it is binary, or UTF-16 that was cut off or added to")
+    })?;
+    let text = text.trim_start_matches(BYTE_ORDER_MARK);
+    Ok(Zeroizing::new(text.to_owned()))
+}
+
+fn utf8(bytes: &[u8]) -> Result<&str, Problem> {
+    str::from_utf8(bytes).map_err(|error| {
+        let line = bytes[..error.valid_up_to()].split(|b| *b == b'\n').count();
+        Problem::new(format!(
+            "holds no text in UTF-8 or UTF-16 (line {line}); if it is text, save it as UTF-8"
+        ))
+    })
+}
+
+fn utf16(bytes: &[u8], order: fn([u8; 2]) -> u16) -> Option<Zeroizing<String>> {
+    let (units, []) = bytes.as_chunks() else {
+        return None;
+    };
+    let characters = char::decode_utf16(units.iter().copied().map(order));
+    collect(characters.map(Result::ok), bytes.len())
+}
+
+fn utf32(bytes: &[u8], order: fn([u8; 4]) -> u32) -> Option<Zeroizing<String>> {
+    let (units, []) = bytes.as_chunks() else {
+        return None;
+    };
+    let characters = units.iter().copied().map(order).map(char::from_u32);
+    collect(characters, bytes.len())
+}
+
+fn collect(
+    characters: impl Iterator<Item = Option<char>>,
+    bytes: usize,
+) -> Option<Zeroizing<String>> {
+    let mut text = Zeroizing::new(String::with_capacity(bytes * 2));
+    for character in characters {
+        text.push(character?);
+    }
+    Some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(content: &[u8]) -> Result<String, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), content).unwrap();
+        let token = read_token(file.path()).map_err(|error| error.to_string())?;
+        Ok(token.to_string())
+    }
+
+    #[test]
+    fn a_token_is_the_same_however_it_was_saved() {
+        for mark in ["", "\u{feff}"] {
+            for end in [
+                "",
+                "\n",
+                "\r\n",
+                " \n",
+                "\n\n",
+                "\u{a0}",
+                "\u{200b}\r",
+                "\r\n\u{1a}",
+            ] {
+                let text = format!("{mark}pä ß{end}");
+                let wide =
+                    |order: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(order).collect();
+                let wider = format!("\u{feff}{text}");
+                let forms: [Vec<u8>; 4] = [
+                    text.clone().into(),
+                    wide(u16::to_le_bytes),
+                    wide(u16::to_be_bytes),
+                    wider
+                        .chars()
+                        .flat_map(|c| u32::from(c).to_le_bytes())
+                        .collect(),
+                ];
+                for bytes in forms {
+                    assert_eq!(token(&bytes).as_deref(), Ok("pä ß"), "{bytes:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_file_without_a_token_is_refused_by_its_cause_and_not_shown() {
+        for (content, cause) in [
+            (&b"\xef\xbb\xbf \r\n"[..], "is empty"),
+            (b"hunter2\nhunter3\n", "several lines"),
+            (b"\x1b[32mhunter2\x1b[0m", "control characters"),
+            (b"\nhunter2\xe4", "UTF-8 or UTF-16 (line 2)"),
+            (b"\xff\xfeh\0\n", "UTF-16 that was cut off"),
+            (b"\xff\xfe\x00\xd8", "UTF-16 that was cut off"),
+            (&[b'h'; SECRET_MAX + 1], "more than 65536 bytes"),
+        ] {
+            let error = token(content).unwrap_err();
+            assert!(
+                error.contains(cause) && !error.contains("hunter"),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn input_without_an_end_is_refused_at_the_limit() {
+        let error = read_from(io::repeat(b'x'), 10).unwrap_err();
+        assert!(error.to_string().contains("more than 10 bytes"), "{error}");
+        assert_eq!(read_from(&[0; 10][..], 10).unwrap().len(), 10);
+    }
+}
