@@ -293,6 +293,7 @@ impl World {
                 lifetime_ms: Some(LIFETIME.as_millis().try_into()?),
                 new_material: BTreeMap::new(),
                 material_lifetimes_ms: BTreeMap::new(),
+                spent: None,
             },
             credential: id,
         }))

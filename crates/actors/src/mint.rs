@@ -10,10 +10,13 @@ use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, SealedMint,
 };
 use evermint_core::secret::{Sealed, Secret};
+use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
+use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::millis;
+use evermint_core::version::LEVEL_3;
 use evermint_failpoint::{Point, check, reach};
 use evermint_protocol::owner::MintTask;
-use evermint_seal::Context;
+use evermint_seal::{Context, refresh_token};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -24,13 +27,19 @@ use crate::deadline::{ClockDeadline, ResponseWriter, TicketCheck};
 use crate::trace;
 
 /// Waits until the issuer admits a mint of this credential.
-pub(crate) fn admission(app: &AppState, credential: &Credential) -> BoxFuture<'static, Admission> {
+pub(crate) fn admission(
+    app: &AppState,
+    credential: &Arc<Credential>,
+) -> BoxFuture<'static, Admission> {
+    let epoch = credential.next_mint().map(|(refresh, ..)| refresh.epoch);
+    let is_trial = epoch.is_some() && epoch == credential.trial().map(|t| t.refresh.epoch);
+    let credential = &epoch.map_or_else(|| Arc::clone(credential), |e| credential.in_epoch(e));
     match (&credential.refresh, secrets(app, credential)) {
         (Some(refresh), Ok(secrets)) => app.minter.admit(DueMint {
             config: &refresh.config,
             secrets: &secrets,
             needed_by: credential.needed_by(),
-            is_first: credential.value.is_none() && refresh.failures == 0,
+            is_first: is_trial || (credential.value.is_none() && refresh.failures == 0),
         }),
         // The mint fails with the reason, and sends nothing.
         _ => Box::pin(ready(Box::new(()) as Admission)),
@@ -101,13 +110,39 @@ async fn mint(
     let order = order(app, task, admission)?;
     let key = task.credential.id.key.as_str();
     reach(Point::BeforeSend, key);
-    let minted = app.minter.mint(order).await?;
+    let minted = app.minter.mint(order).await;
+    let minted = minted.map_err(|failure| with_time_to_read(app, task, failure))?;
     check(Point::AfterAnswer, key).map_err(|e| failure(FailureClass::Unclear, e.to_string()))?;
     seal(
         app,
         &task.credential,
         cap_repeated_token(app, &task.credential, minted),
     )
+}
+
+/// Delays the retry of a mint whose response is stored: it may contain the new refresh token, and an operator needs
+/// time to read it.
+fn with_time_to_read(app: &AppState, task: &MintTask, mut failure: Failure) -> Failure {
+    let stored = app.responses.get(&task.credential.id);
+    let mut refresh = task.credential.refresh.iter();
+    if stored.is_some_and(|response| response.ticket == task.ticket)
+        && refresh.any(|r| r.config.replay != ReplayPolicy::Safe)
+    {
+        failure.retry_after_ms = Some(app.view.state().settings().doubt_wait_ms);
+    }
+    failure
+}
+
+/// The fingerprint of the refresh token that a mint has replaced, once all replicas can store it.
+fn spent(app: &AppState, credential: &Credential, minted: &Minted) -> Option<Fingerprint> {
+    let is_replaced = minted.new_material.contains_key(REFRESH_TOKEN);
+    if !is_replaced || app.view.state().meta.feature_level < LEVEL_3 {
+        return None;
+    }
+    let token = refresh_token::of(&secrets(app, credential).ok()?)?;
+    app.keyring()
+        .fingerprint(&credential.workspace, &token)
+        .ok()
 }
 
 /// Some issuers return the same token until it expires. The repetition does not extend its lifetime, whatever the response says.
@@ -214,6 +249,7 @@ fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<Seale
         new_material.insert(name.clone(), sealed);
     }
     Ok(SealedMint {
+        spent: spent(app, credential, &minted),
         outputs,
         lifetime_ms: minted.lifetime.map(millis),
         new_material,

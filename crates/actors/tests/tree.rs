@@ -619,6 +619,7 @@ async fn an_answer_in_the_journal_is_handed_in_after_a_restart() {
             seal(Context::material(&id, "refresh_token"), "rt-saved"),
         )]),
         material_lifetimes_ms: BTreeMap::new(),
+        spent: None,
     };
     journal(&w, &id, ticket, Progress::Response(mint)).await;
     let tree = w.tree().await;
@@ -737,6 +738,7 @@ async fn an_answer_of_an_earlier_session_is_revoked_with_the_rest() {
         lifetime_ms: None,
         new_material: BTreeMap::new(),
         material_lifetimes_ms: BTreeMap::new(),
+        spent: None,
     };
     journal(&w, &id, ticket, Progress::Response(mint)).await;
     let provider = Command::RevokeProvider(RevokeProvider { id: ProviderId(1) });

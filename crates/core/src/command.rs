@@ -137,6 +137,11 @@ pub enum Command {
     AdvanceClusterCa(AdvanceClusterCa),
     RecordRenewal(RecordRenewal),
 
+    // Changes that keep a working grant.
+    ReplaceGrant(Box<ReplaceGrant>),
+    AmendRefresh(Box<AmendRefresh>),
+    DrainReplica(DrainReplica),
+
     #[cfg(feature = "next-version")]
     SetNext(SetNext),
 }
@@ -168,6 +173,9 @@ impl Command {
             _ => &[],
         };
         if profiles.iter().any(|profile| profile.has_api_rules()) {
+            return crate::version::LEVEL_3;
+        }
+        if let Self::ReplaceGrant(_) | Self::AmendRefresh(_) | Self::DrainReplica(_) = self {
             return crate::version::LEVEL_3;
         }
         1

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::change::Changes;
 use crate::encoding;
 use crate::id::{
     Attempt, AuthorizationEpoch, CredentialId, CredentialKey, Generation, Position, ReplicaId,
@@ -15,6 +16,7 @@ use crate::intern::Interner;
 use crate::refresh::ADVISORY_MAX_MS;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
+use crate::spent::SpentTokens;
 use crate::strategy::{ReplayPolicy, Strategy};
 use crate::time::UnixMs;
 
@@ -103,6 +105,12 @@ pub struct Refresh {
     /// The number of failed mints since the last one that has an audit record.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub unrecorded: u32,
+    /// The refresh tokens that the issuer has replaced. Kept during reconfiguration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spent: Option<Box<SpentTokens>>,
+    /// The changes since the configuration.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<Box<Changes>>,
 }
 
 /// The expiry of material, as reported by the issuer.
@@ -233,9 +241,32 @@ pub struct Doubt {
     pub since: UnixMs,
     /// When the old material is tried again, if the replica has not returned before.
     pub until: UnixMs,
+    /// Whether a journal can still bring the answer.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub prospect: Prospect,
+}
+
+/// Whether a journal can still bring the answer of a mint in doubt.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Prospect {
+    /// Not recorded: the mint uses nothing up, or the doubt began below feature level 3 or with a restore.
+    #[default]
+    Unknown,
+    /// The ticket's replica has not reported what its journal contains.
+    Awaited,
+    /// The ticket's replica has no answer, or was removed.
+    Lost {
+        /// The earliest retry that the failure allows.
+        not_before: UnixMs,
+    },
 }
 
 impl Doubt {
+    /// Whether no journal can bring the answer.
+    pub fn is_lost(&self) -> bool {
+        matches!(self.prospect, Prospect::Lost { .. })
+    }
+
     /// Whether the cluster waits for the replica, because trying the old material again could
     /// invalidate the grant.
     pub fn waits(&self) -> bool {
@@ -425,14 +456,23 @@ impl Credential {
     /// Time and reason of the next mint. `None` if no mint will run: the credential is static or pushed,
     /// a mint is running, or an operator has to act.
     pub fn due(&self) -> Option<(UnixMs, Reason)> {
+        self.next_mint().map(|(_, at, reason)| (at, reason))
+    }
+
+    /// As [`due`](Self::due), with the refresh that mints: the credential's own, or its trial if that is due first.
+    pub fn next_mint(&self) -> Option<(&Refresh, UnixMs, Reason)> {
         let refresh = self.refresh.as_ref()?;
-        match &self.phase {
+        let own = match &self.phase {
             _ if refresh.config.strategy.is_pushed() => None,
-            Phase::Ticketed(_) => None,
+            Phase::Ticketed(_) => return None,
             _ if refresh.health.is_final => None,
             Phase::InDoubt(doubt) => Some((doubt.until.max(refresh.due_at), Reason::AfterDoubt)),
             Phase::Idle => Some((refresh.due_at, refresh.due_reason)),
-        }
+        };
+        let own = own.map(|(at, reason)| (refresh, at, reason));
+        let tried = refresh.trial().map(|trial| &trial.refresh);
+        let tried = tried.map(|next| (next, next.due_at, Reason::First));
+        tried.into_iter().chain(own).min_by_key(|(_, at, _)| *at)
     }
 
     /// When the next value is needed: at the end of the current one. A credential without a value is as urgent as one

@@ -53,6 +53,7 @@ pub fn check_step(before: &State, after: &State) -> Result<(), Violation> {
     for (id, was) in &before.credentials {
         if let Some(is) = after.credentials.get(id) {
             g1_g3_tickets_are_fenced(was, is)?;
+            g13_a_trial_replaces_a_grant_only_by_a_mint(was, is)?;
         }
     }
     for (id, was) in &before.revocations {
@@ -164,7 +165,11 @@ fn g1_the_ticket_is_the_newest_attempt(credential: &Credential) -> Result<(), Vi
         Phase::Ticketed(ticket) => ticket,
         Phase::InDoubt(doubt) => &doubt.ticket,
     };
-    if ticket.attempt != credential.attempt {
+    // The tickets of a trial do not end the doubt of the working grant.
+    let was_changed = credential.refresh.iter().any(|r| r.changes.is_some());
+    let is_resumed =
+        was_changed && credential.ticket().is_none() && ticket.attempt < credential.attempt;
+    if ticket.attempt != credential.attempt && !is_resumed {
         return violated("G1 one ticket", format!("{}: {ticket:?}", credential.id));
     }
     Ok(())
@@ -225,6 +230,19 @@ fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Vio
         return violated("G3 fenced results", format!("{}: no ticket", is.id));
     }
     Ok(())
+}
+
+/// G13: the refresh of a trial becomes the credential's own only together with a new value.
+fn g13_a_trial_replaces_a_grant_only_by_a_mint(
+    was: &Credential,
+    is: &Credential,
+) -> Result<(), Violation> {
+    let both = was.trial().zip(is.refresh.as_ref());
+    let is_adopted = both.is_some_and(|(trial, refresh)| trial.refresh.epoch == refresh.epoch);
+    match is_adopted && !(was.is_on_trial() && is.generation > was.generation) {
+        true => violated("G13", format!("{}: replaced without a mint", is.id)),
+        false => Ok(()),
+    }
 }
 
 /// Each attempt is counted when it is claimed, one at a time. An ended revocation does not change.

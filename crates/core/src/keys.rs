@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::{CaStep, ClusterCa};
+use crate::change::{Changes, Trial, Undo};
 use crate::credential::{Credential, Refresh, Value};
 use crate::id::{CredentialId, CredentialKey, SigningKeyId};
 use crate::revocation::{Ended, Revocation, RevocationId, Stage, Work};
@@ -60,6 +61,20 @@ pub enum Place {
     /// The private key of the CA that replaces the cluster CA.
     #[serde(rename = "NextAuthority")]
     NextClusterCa,
+    /// One item of the material of a [trial](crate::change::Trial).
+    TrialMaterial {
+        /// The record that stores the material.
+        credential: CredentialId,
+        /// The material's name.
+        name: String,
+    },
+    /// One item of the material to which a refresh [may return](crate::change::Undo).
+    UndoMaterial {
+        /// The record that stores the material.
+        credential: CredentialId,
+        /// The material's name.
+        name: String,
+    },
 }
 
 /// A secret that was sealed again with a newer data key.
@@ -117,6 +132,7 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
         sandbox_names: _,
         answer_order: _,
         tickets: _,
+        spent: _,
         security_records: _,
         routine_records: _,
     } = state;
@@ -169,6 +185,8 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
             learned_expiries: _,
             pending_revocation: _,
             unrecorded: _,
+            spent: _,
+            changes: _,
         } = refresh;
         material
     });
@@ -180,7 +198,50 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
         let (credential, name) = (id.clone(), name.clone());
         (Place::Material { credential, name }, sealed)
     });
-    outputs.chain(material)
+    let changes = refresh.iter().flat_map(|refresh| &refresh.changes);
+    let changes = changes.flat_map(move |changes| of_changes(id, changes));
+    outputs.chain(material).chain(changes)
+}
+
+fn of_changes<'a>(
+    id: &'a CredentialId,
+    changes: &'a Changes,
+) -> impl Iterator<Item = (Place, &'a Sealed)> {
+    let Changes {
+        trial,
+        undo,
+        position: _,
+        rejected: _,
+    } = changes;
+    let tried = trial.iter().flat_map(|trial| {
+        // The refresh of a trial has no changes of its own.
+        let Trial {
+            refresh,
+            token: _,
+            doubt: _,
+        } = trial.as_ref();
+        &refresh.material
+    });
+    let former = undo.iter().flat_map(|undo| {
+        let Undo {
+            material,
+            asked: _,
+            attempt: _,
+            config: _,
+            due: _,
+            health: _,
+        } = undo.as_ref();
+        material
+    });
+    let tried = tried.map(move |(name, sealed)| {
+        let (credential, name) = (id.clone(), name.clone());
+        (Place::TrialMaterial { credential, name }, sealed)
+    });
+    let former = former.map(move |(name, sealed)| {
+        let (credential, name) = (id.clone(), name.clone());
+        (Place::UndoMaterial { credential, name }, sealed)
+    });
+    tried.chain(former)
 }
 
 fn of_signing_key(key: &SigningKey) -> (Place, &Sealed) {

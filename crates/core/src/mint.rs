@@ -12,6 +12,7 @@ use crate::command::{Command, CommitMint};
 use crate::credential::RefreshConfig;
 use crate::id::{CredentialId, CredentialKey, TicketId};
 use crate::secret::{Sealed, Secret};
+use crate::spent::Fingerprint;
 use crate::time::UnixMs;
 
 /// A mint that is due and has no ticket yet.
@@ -131,6 +132,9 @@ pub struct SealedMint {
     pub new_material: BTreeMap<String, Sealed>,
     /// Lifetimes of material in milliseconds from before the request was sent, as far as the issuer sent them.
     pub material_lifetimes_ms: BTreeMap<String, u64>,
+    /// The refresh token that `new_material` replaces. Set from feature level 3 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spent: Option<Fingerprint>,
 }
 
 impl SealedMint {

@@ -3,7 +3,7 @@
 //! The maps share data between copies: cloning a [`State`] copies only a few pointers. So readers and snapshots
 //! have a consistent copy while new entries are applied. The maps are ordered, so iteration is the same everywhere.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,6 +30,7 @@ use crate::revocation::{Revocation, RevocationId};
 use crate::secret::{DataKeyId, WrappedKey};
 use crate::settings::Settings;
 use crate::signing::SigningKey;
+use crate::spent::SpentIndex;
 use crate::tickets::CurrentTickets;
 use crate::time::UnixMs;
 use crate::{encoding, version};
@@ -80,6 +81,7 @@ pub struct State {
     pub(crate) sandbox_names: OrdMap<(Workspace, Name), SandboxId>,
     pub(crate) answer_order: OrdMap<Position, RequestId>,
     pub(crate) tickets: CurrentTickets,
+    pub(crate) spent: SpentIndex,
     pub(crate) security_records: OrdSet<u64>,
     pub(crate) routine_records: OrdSet<u64>,
 }
@@ -102,6 +104,9 @@ pub struct Meta {
     /// The voters that an operator chose; empty if the leader chooses them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub voters: BTreeSet<ReplicaId>,
+    /// The replicas that get no tickets because they are about to be removed, each until that time.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub draining: BTreeMap<ReplicaId, UnixMs>,
     /// Increases with every change of the placement.
     pub placement_version: u64,
     /// The newest command that deleted or replaced secrets for an operator. Copies remain in the logs until
@@ -139,6 +144,7 @@ impl Default for Meta {
             clock_ahead_ms: 0,
             next_replica: 1,
             voters: BTreeSet::new(),
+            draining: BTreeMap::new(),
             placement_version: 0,
             destroyed: Position(0),
             rewrapped: Position(0),
@@ -306,6 +312,17 @@ impl State {
         ids.filter_map(|id| self.credentials.get(id))
     }
 
+    /// The index of the spent refresh tokens that operators gave.
+    pub fn spent_tokens(&self) -> &SpentIndex {
+        &self.spent
+    }
+
+    /// Whether a replica gets no tickets and no shards at `now`, because it is about to be removed.
+    pub fn is_draining(&self, replica: ReplicaId, now: UnixMs) -> bool {
+        let until = self.meta.draining.get(&replica);
+        until.is_some_and(|until| now < *until)
+    }
+
     /// The index of the current tickets, to find out which have changed.
     pub fn current_tickets(&self) -> &CurrentTickets {
         &self.tickets
@@ -444,6 +461,8 @@ impl State {
             Key::Credential(id) => {
                 let credential: Credential = read(key, bytes)?;
                 self.tickets.update(&credential);
+                let was = self.credentials.get(id).map(Arc::as_ref);
+                self.spent.update(was, Some(&credential));
                 self.credentials.insert(id.clone(), Arc::new(credential));
             }
             Key::Route(workspace, name) => {

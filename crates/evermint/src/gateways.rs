@@ -31,6 +31,10 @@ const CONNECT: Duration = Duration::from_secs(3);
 /// Metadata key of a gateway's error reason, which is stable.
 const REASON: &str = "evermint-reason";
 
+/// The advice for a change that waits for a mint.
+pub const AFTER_THE_MINT: &str =
+    "repeat the command: a mint ends with its ticket, after a minute by default";
+
 /// A connection to one gateway.
 pub type GatewayConnection = InterceptedService<Channel, Bearer>;
 
@@ -417,6 +421,7 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         (_, "material-refused") => {
             "correct the credential and run the command again; an issuer may take two minutes to know a new secret"
         }
+        (_, "ticket-outstanding") => AFTER_THE_MINT,
         (_, "login-failed") => "run the command again, and log in",
         (_, "no-refresh") => "`evermint provider refresh configure` adds a refresh to a credential",
         (_, "stopped") => {

@@ -355,6 +355,7 @@ fn explain(error: evermint_replica::Error, settings: &Settings) -> anyhow::Error
         | Error::Damaged(_)
         | Error::Io { .. }
         | Error::NoMajority { .. }
+        | Error::StillMints { .. }
         | Error::StillVotes { .. }
         | Error::VotersMissing(_)
         | Error::Refused(_)

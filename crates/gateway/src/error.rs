@@ -213,6 +213,7 @@ impl From<ControlError> for Error {
     fn from(error: ControlError) -> Self {
         match error {
             ControlError::Refused(why) => new(Reason::Refused, why),
+            ControlError::Minting(why) => new(Reason::TicketOutstanding, why),
             ControlError::Propose(error) => error.into(),
         }
     }

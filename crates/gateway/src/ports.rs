@@ -66,6 +66,15 @@ pub trait RefreshPolicy: Send + Sync + 'static {
     /// Whether `strategy` uses this material.
     fn takes(&self, strategy: Strategy, material: &str) -> bool;
 
+    /// The endpoints to which a mint sends the secrets.
+    fn endpoints(
+        &self,
+        config: &RefreshConfig,
+        _secrets: &BTreeMap<String, Secret>,
+    ) -> Vec<String> {
+        vec![config.token_url.clone()]
+    }
+
     /// Returns every problem of a configuration, in the order of its fields: material that is missing,
     /// malformed or unknown, and a token endpoint that is not allowed. Problems of material have its name,
     /// others the field's name in `evermint.v1`.
@@ -136,6 +145,9 @@ pub enum ControlError {
     /// The change would do harm, for this reason.
     #[error("{0}")]
     Refused(String),
+    /// The change has to wait for running mints.
+    #[error("{0}")]
+    Minting(String),
     /// The outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),

@@ -253,6 +253,7 @@ impl FakeCluster {
                 lifetime_ms: Some(evermint_core::time::millis(lifetime)),
                 new_material: BTreeMap::new(),
                 material_lifetimes_ms: BTreeMap::new(),
+                spent: None,
             },
         }))
     }

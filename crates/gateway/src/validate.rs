@@ -18,7 +18,7 @@ use crate::error::{self, Error};
 const ECHO_MAX: usize = 64;
 
 /// The problems of one request.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct RequestValidator {
     errors: Vec<FieldError>,
 }

@@ -91,6 +91,16 @@ impl HttpMinter {
         errors
     }
 
+    /// The endpoints that a mint with this configuration calls.
+    pub fn endpoints(
+        &self,
+        config: &RefreshConfig,
+        secrets: &BTreeMap<String, Secret>,
+    ) -> Vec<String> {
+        let endpoints = refresher(config.strategy).endpoints(&self.setup(config, secrets));
+        endpoints.into_iter().map(|(_, url)| url).collect()
+    }
+
     pub(crate) fn setup<'a>(
         &'a self,
         config: &'a RefreshConfig,

@@ -14,6 +14,8 @@ pub struct Deadline {
     pub started: Clocks,
     /// The length of the time limit.
     pub budget: Duration,
+    /// A shorter limit for sending the request: the rest of the issuer's grace period.
+    pub send_within: Option<Duration>,
 }
 
 impl Deadline {
@@ -25,25 +27,29 @@ impl Deadline {
     /// Whether there is enough time to send a request: at least half of the budget. A later request
     /// could use up a single-use token for a response that arrives after the deadline.
     pub fn has_room(&self, now: Clocks) -> bool {
-        self.remaining(now) >= self.budget / 2 && !self.passed(now)
+        self.left(self.budget, now) >= self.budget / 2 && !self.passed(now)
     }
 
-    /// Remaining time on the clock that shows the least; zero after the deadline.
+    /// Remaining time for sending, on the clock that shows the least; zero after the deadline.
     pub fn remaining(&self, now: Clocks) -> Duration {
-        let by_wall = self
-            .budget
-            .saturating_sub(now.wall.since(self.started.wall));
-        self.remaining_for_response(now).min(by_wall)
+        let limit = self.send_within.unwrap_or(self.budget);
+        self.left(limit.min(self.budget), now)
+    }
+
+    fn left(&self, limit: Duration, now: Clocks) -> Duration {
+        let by_wall = now.wall.since(self.started.wall);
+        limit.saturating_sub(self.spent(now).max(by_wall))
+    }
+
+    fn spent(&self, now: Clocks) -> Duration {
+        let by_boot = now.boot.since(self.started.boot);
+        now.mono.since(self.started.mono).max(by_boot)
     }
 
     /// Remaining time for the response to a request that was sent. A wall clock that jumps ahead does
     /// not end it: the response may contain the only copy of a refresh token.
     pub fn remaining_for_response(&self, now: Clocks) -> Duration {
-        let spent = now
-            .mono
-            .since(self.started.mono)
-            .max(now.boot.since(self.started.boot));
-        self.budget.saturating_sub(spent)
+        self.budget.saturating_sub(self.spent(now))
     }
 }
 
@@ -62,6 +68,7 @@ mod tests {
         let deadline = Deadline {
             started: clocks(100, 200, 1_000_000),
             budget: Duration::from_millis(50),
+            send_within: None,
         };
         for (what, now, left) in [
             ("nothing has passed", clocks(100, 200, 1_000_000), 50),

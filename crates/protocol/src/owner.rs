@@ -12,6 +12,7 @@
 //! - The issuer's response is written to the journal before it is proposed (guarantee G5), and proposed
 //!   until it is committed or refused. There is never a second request with the same ticket.
 //! - A ticket under which nothing was sent is abandoned, so nobody has to wait for its expiry.
+//! - A retry in an issuer's grace period is sent before the end of that period, or not at all.
 //! - After losing the shard, the replica finishes the running mint and starts no new one.
 //! - After an outage of the quorum, a mint in doubt is retried only after a recovery grace period
 //!   ([`RECOVERY_GRACE`]): a returning replica may have the issuer's response in its journal.
@@ -36,6 +37,7 @@ use std::time::Duration;
 
 use evermint_core::command::{AbandonTicket, Answer, Command, Done, FailMint, GrantTicket};
 use evermint_core::credential::{Credential, Phase, Reason};
+use evermint_core::doubt::{self, GraceWindow};
 use evermint_core::id::{
     Attempt, AuthorizationEpoch, CredentialId, Generation, Position, ReplicaId, SessionId,
     ShardEpoch, TicketId,
@@ -148,6 +150,8 @@ pub struct Facts {
     pub budget: Duration,
     /// The recovery grace period that must pass before a ticket is requested.
     pub recovery_grace: Duration,
+    /// The window for the retry of a lost mint, and the earliest time of the retry after that window.
+    pub grace: Option<(GraceWindow, UnixMs)>,
     /// Tickets whose results are needed for revocations, although the refresh was deleted.
     pub revoked: Vec<TicketId>,
     /// Whether the issuer admits a request now.
@@ -164,18 +168,30 @@ impl Facts {
             .filter(|a| a.replica == me.replica && a.session == me.session)
             .map(|a| a.epoch);
         let settings = state.settings();
-        let recovery_grace = match credential.as_ref().map(|c| &c.phase) {
-            Some(Phase::InDoubt(doubt)) if doubt.waits() => {
-                RECOVERY_GRACE.min(Duration::from_millis(settings.doubt_wait_ms))
+        let mut budget = settings.mint_budget();
+        let (mut recovery_grace, mut grace) = (Duration::ZERO, None);
+        if let Some(credential) = credential.as_deref()
+            && let Some((refresh, ..)) = credential.next_mint()
+        {
+            let limits = doubt::ticket_limits(state, credential, refresh);
+            budget = Duration::from_millis(limits.budget_ms);
+            let mut last_resort = UnixMs(0);
+            if let Phase::InDoubt(doubt) = &credential.phase {
+                last_resort = doubt::last_resort(state, credential, doubt);
+                if doubt.waits() && !doubt.is_lost() {
+                    let wait = Duration::from_millis(settings.doubt_wait_ms);
+                    recovery_grace = RECOVERY_GRACE.min(wait);
+                }
             }
-            _ => Duration::ZERO,
-        };
+            grace = GraceWindow::of(state, refresh).map(|window| (window, last_resort));
+        }
         Self {
             position: state.meta.position,
             credential,
             owned,
-            budget: settings.mint_budget(),
+            budget,
             recovery_grace,
+            grace,
             revoked: awaited(state, id).collect(),
             is_admitted: true,
         }
@@ -183,8 +199,17 @@ impl Facts {
 
     /// Whether the configuration has changed since `flight` was requested.
     fn reconfigured(&self, flight: &Flight) -> bool {
-        let refresh = self.credential.as_ref().and_then(|c| c.refresh.as_ref());
-        refresh.is_none_or(|r| r.epoch != flight.epoch)
+        let credential = self.credential.as_ref();
+        credential.is_none_or(|c| c.refresh_of(flight.epoch).is_none())
+    }
+
+    /// The time of the next mint, as seen at `now`.
+    fn due_at(&self, now: UnixMs) -> Option<UnixMs> {
+        let (due, _) = self.credential.as_ref()?.due()?;
+        Some(match self.grace {
+            Some((window, last_resort)) if now > window.last_start => due.max(last_resort),
+            Some(_) | None => due,
+        })
     }
 
     fn is_current(&self, ticket: TicketId) -> bool {
@@ -536,7 +561,8 @@ impl Owner {
     fn ready(&self, flight: &Flight, now: Now, facts: &Facts) -> Option<Arc<Credential>> {
         let ended = facts.position >= self.min_position && !facts.is_current(flight.ticket);
         let stays = !ended && flight.deadline.has_room(now.clocks) && !facts.reconfigured(flight);
-        facts.credential.clone().filter(|_| stays)
+        let credential = facts.credential.as_ref().filter(|_| stays)?;
+        Some(credential.in_epoch(flight.epoch))
     }
 
     /// Ends a ticket under which no request was sent.
@@ -590,9 +616,8 @@ impl Owner {
             OwnerStage::Waiting if self.is_queued => None,
             OwnerStage::Waiting => facts
                 .owned
-                .and(facts.credential.as_ref())
-                .and_then(|c| c.due())
-                .map(|(due, _)| (due + self.clock_lead).since(now.cluster))
+                .and(facts.due_at(now.cluster))
+                .map(|due| (due + self.clock_lead).since(now.cluster))
                 .map(|left| left.max(facts.recovery_grace.saturating_sub(now.contact_duration)))
                 .map(|left| self.retry_at.max(mono + left)),
             OwnerStage::GrantUnknown(flight) => {
@@ -623,8 +648,10 @@ impl Flight {
     ) -> Option<Self> {
         let credential = facts.credential.as_deref()?;
         let shard_epoch = facts.owned?;
-        let refresh = credential.refresh.as_ref()?;
-        let (due, reason) = credential.due()?;
+        let (refresh, _, reason) = credential.next_mint()?;
+        let due = facts.due_at(now.cluster)?;
+        let window = facts.grace.map(|(window, _)| window);
+        let window = window.filter(|window| now.cluster <= window.last_start);
         let is_due =
             due + clock_lead <= now.cluster && facts.recovery_grace <= now.contact_duration;
         is_due.then(|| Self {
@@ -638,6 +665,7 @@ impl Flight {
             deadline: Deadline {
                 started: now.clocks,
                 budget: facts.budget,
+                send_within: window.map(|window| window.last_send.since(now.cluster)),
             },
         })
     }

@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use evermint_core::command::{AbandonTicket, Command};
-use evermint_core::credential::Credential;
+use evermint_core::command::{AbandonTicket, Command, FailMint};
+use evermint_core::credential::{Credential, Doubt, Prospect};
 use evermint_core::id::{CredentialId, Position, TicketId};
+use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::state::State;
 
 use crate::journal::{JournalEntry, Progress};
@@ -95,12 +96,28 @@ pub(crate) fn ticket_outcome(
     if ticket.owner != me.replica {
         return None;
     }
+    let doubt = credential.doubt().filter(|d| d.ticket.id == ticket.id);
     match entry.filter(|entry| entry.ticket == ticket.id) {
+        // The mint of a trial has replaced the entry.
+        None if doubt.is_some_and(Doubt::is_lost) => None,
         None => Some(Command::AbandonTicket(AbandonTicket {
             credential: credential.id.clone(),
             ticket: ticket.id,
         })),
         Some(entry) => match &entry.progress {
+            // The cluster need not wait for this journal.
+            Progress::Sending if doubt.is_some_and(|d| d.prospect == Prospect::Awaited) => {
+                Some(Command::FailMint(FailMint {
+                    credential: credential.id.clone(),
+                    ticket: ticket.id,
+                    failure: Failure {
+                        class: FailureClass::Unclear,
+                        cause: "the replica's journal has no response".to_owned(),
+                        remedy: String::new(),
+                        retry_after_ms: None,
+                    },
+                }))
+            }
             Progress::Sending => None,
             Progress::Response(mint) => Some(mint.clone().commit(credential.id.clone(), ticket.id)),
         },
@@ -123,8 +140,7 @@ pub fn is_settled(
     credential: Option<&Credential>,
     entry: &JournalEntry,
 ) -> bool {
-    position >= entry.granted
-        && credential
-            .and_then(Credential::open_ticket)
-            .is_none_or(|open| open.id != entry.ticket)
+    let in_doubt = credential.and_then(Credential::doubt).map(|d| &d.ticket);
+    let open = [credential.and_then(Credential::open_ticket), in_doubt];
+    position >= entry.granted && open.into_iter().flatten().all(|t| t.id != entry.ticket)
 }

@@ -264,6 +264,7 @@ impl Revoker {
         self.stage = RevokerStage::Claiming(RevokeAttempt {
             number: work.tries + 1,
             deadline: Deadline {
+                send_within: None,
                 started: now.clocks,
                 budget: facts.budget,
             },

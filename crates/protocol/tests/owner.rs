@@ -4,18 +4,22 @@ mod support;
 
 use std::time::Duration;
 
-use evermint_core::command::{Answer, Command, DeleteProvider};
-use evermint_core::credential::{Phase, Verdict};
+use evermint_core::command::{
+    Answer, Command, ConfigureRefresh, DeleteProvider, RaiseFeatureLevel, ReplaceGrant,
+};
+use evermint_core::credential::{Phase, RefreshConfig, Verdict};
 use evermint_core::id::TicketId;
 use evermint_core::mint::FailureClass;
 use evermint_core::port::ProposeError;
+use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::{Clocks, MonoMs, UnixMs};
+use evermint_core::version::LEVEL_3;
 use evermint_protocol::journal::{JournalEntry, Progress};
 use evermint_protocol::owner::{
-    Action, COMMIT_BACKOFF_MAX, Event, Facts, JournalFailed, Now, Owner, RECOVERY_GRACE,
+    Action, COMMIT_BACKOFF_MAX, Event, Facts, JournalFailed, MintTask, Now, Owner, RECOVERY_GRACE,
 };
 
-use support::{ME, OTHER, World, failure, minted, token};
+use support::{ME, OTHER, World, failure, minted, sealed, token};
 
 /// One state machine with a simulated environment.
 struct Bench {
@@ -28,6 +32,7 @@ struct Bench {
     is_admitted: bool,
     tickets: u128,
     proposed: Vec<Command>,
+    task: Option<MintTask>,
     wake: Option<MonoMs>,
 }
 
@@ -52,6 +57,7 @@ impl Bench {
             is_admitted: true,
             tickets: 100,
             proposed: Vec::new(),
+            task: None,
             wake: None,
         }
     }
@@ -104,7 +110,10 @@ impl Bench {
                     Progress::Response(_) => "journal response",
                 },
                 Action::Forget(_) => "forget",
-                Action::Mint(_) => "mint",
+                Action::Mint(task) => {
+                    self.task = Some(task);
+                    "mint"
+                }
                 Action::AbortMint => "abort",
                 Action::WakeAt(at) => {
                     self.wake = Some(at);
@@ -612,4 +621,102 @@ fn a_look_too_many_does_no_harm() {
     calm(&mut bench);
     bench.answer();
     calm(&mut bench);
+}
+
+fn configuration(replay: ReplayPolicy, refresh_token: &str) -> ConfigureRefresh {
+    ConfigureRefresh {
+        credential: token(),
+        config: RefreshConfig {
+            replay,
+            ..RefreshConfig::new(Strategy::OAuth2RefreshToken, "https://issuer.example/token")
+        },
+        material: [("refresh_token".to_owned(), sealed(refresh_token))].into(),
+        expires_at: None,
+    }
+}
+
+/// Runs until the request to the issuer, at feature level 3.
+fn minting_with(replay: ReplayPolicy) -> Bench {
+    let mut bench = Bench::new();
+    let raise = RaiseFeatureLevel { level: LEVEL_3 };
+    bench.world.done(Command::RaiseFeatureLevel(raise));
+    bench
+        .world
+        .done(Command::ConfigureRefresh(configuration(replay, "rt-0")));
+    assert_eq!(bench.step(Event::Changed), ["grant-ticket"]);
+    assert_eq!(bench.answer(), ["journal sending"]);
+    assert_eq!(bench.written(), ["mint"]);
+    bench
+}
+
+#[test]
+fn a_trial_does_not_abort_the_running_mint_and_gets_the_next_one() {
+    let mut bench = minting_with(ReplayPolicy::Strict);
+    let based_on = bench.world.token().refresh.map(|r| r.revision());
+    bench
+        .world
+        .done(Command::ReplaceGrant(Box::new(ReplaceGrant {
+            configure: configuration(ReplayPolicy::Strict, "new"),
+            based_on,
+            token: None,
+            is_stored_token: false,
+        })));
+    assert!(bench.step(Event::Changed).is_empty());
+    bench.step(Event::Minted(Ok(minted("a"))));
+    assert_eq!(bench.written(), ["commit-mint"]);
+    assert_eq!(bench.answer(), ["forget", "grant-ticket"]);
+    bench.answer();
+    assert_eq!(bench.written(), ["mint"]);
+    let refresh = bench.task.unwrap().credential.refresh.clone().unwrap();
+    assert_eq!(refresh.material["refresh_token"], sealed("new"));
+}
+
+#[test]
+fn a_retry_is_sent_only_within_the_grace_period_and_has_the_full_time_for_its_response() {
+    let mut bench = minting_with(ReplayPolicy::Grace(30_000));
+    let first = bench.task.take().unwrap().deadline;
+    assert_eq!(first.budget, Duration::from_millis(12_500));
+    bench.wait(12_500);
+    bench.step(Event::Minted(Err(failure(FailureClass::Unclear))));
+    bench.answer();
+    assert_eq!(bench.sleep(), ["grant-ticket"]);
+    bench.answer();
+    assert_eq!(bench.written(), ["mint"]);
+    let retry = bench.task.take().unwrap().deadline;
+    assert!(!retry.passed(bench.clocks));
+    let elapsed = bench.clocks.mono.0 - first.started.mono.0;
+    bench.wait(29_000 - elapsed);
+    assert!(retry.passed(bench.clocks));
+    assert!(retry.remaining_for_response(bench.clocks) > Duration::from_secs(30));
+}
+
+#[test]
+fn an_owner_that_has_missed_the_grace_period_asks_for_no_ticket_before_the_last_resort() {
+    let mut bench = minting_with(ReplayPolicy::Grace(30_000));
+    bench.world.expire(101);
+    let mut other = Bench::of(bench.world, None);
+    other.owner = Owner::new(token(), OTHER, None);
+    other.world.assign(OTHER);
+    other.wait(40_000);
+    other.lagging = Some(Facts::of(&other.world.state, &token(), OTHER));
+    assert!(other.step(Event::Changed).is_empty());
+    let now = other.clocks.mono;
+    assert_eq!(other.wake, Some(now + Duration::from_secs(80)));
+    assert_eq!(other.sleep(), ["grant-ticket"]);
+}
+
+#[test]
+fn a_journal_without_a_response_ends_the_wait_for_it() {
+    let mut bench = minting_with(ReplayPolicy::Strict);
+    let entry = JournalEntry {
+        credential: token(),
+        ticket: TicketId(101),
+        granted: bench.world.state.meta.position,
+        progress: Progress::Sending,
+    };
+    bench.world.expire(101);
+    let mut again = Bench::of(bench.world, Some(entry));
+    assert_eq!(again.step(Event::Changed), ["fail-mint"]);
+    assert!(again.answer().is_empty());
+    assert!(again.world.token().doubt().unwrap().is_lost());
 }

@@ -258,6 +258,7 @@ mod tests {
                 lifetime_ms: None,
                 new_material: BTreeMap::new(),
                 material_lifetimes_ms: BTreeMap::new(),
+                spent: None,
             },
         }))
     }

@@ -72,6 +72,16 @@ pub enum Error {
         /// The replica that was removed.
         replica: ReplicaId,
     },
+    /// Repeat the command.
+    #[error(
+        "replica {replica} was not removed: it waits for the issuer in {mints} mints, whose answers would be lost; a replica that is stopped is removed without them"
+    )]
+    StillMints {
+        /// The replica that was to be removed.
+        replica: ReplicaId,
+        /// The number of its open mints.
+        mints: usize,
+    },
     /// Choose other voters, or bring the missing replicas back.
     #[error("these voters have no majority: {0}")]
     VotersMissing(String),

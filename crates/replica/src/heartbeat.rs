@@ -220,7 +220,8 @@ fn stop_diverged(local: &Local) {
     }
 }
 
-/// Whether a replica may own shards: it votes, or has caught up, and is not about to stop.
+/// Whether a replica may own shards: it votes, or has caught up, and is not about to stop or to be removed.
 fn is_eligible(local: &Local, replica: ReplicaId, draining: bool) -> bool {
+    let draining = draining || local.views.state().is_draining(replica, local.clock.now());
     !draining && members::is_caught_up(&local.metrics(), replica.0)
 }

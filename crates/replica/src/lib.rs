@@ -23,6 +23,7 @@ mod config;
 mod correction;
 mod digests;
 mod disk;
+mod drain;
 mod durable;
 mod elections;
 mod error;

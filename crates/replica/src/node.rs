@@ -39,8 +39,8 @@ use crate::security::Security;
 use crate::server::ServerState;
 use crate::status::Status;
 use crate::{
-    correction, disk, elections, handover, heartbeat, join, leader_tasks, log_purge, members,
-    peer_status, propose, refused, security, server, status, upgrade,
+    correction, disk, drain, elections, handover, heartbeat, join, leader_tasks, log_purge,
+    members, peer_status, propose, refused, security, server, status, upgrade,
 };
 
 /// How long a stopping replica waits for unfinished work.
@@ -239,25 +239,35 @@ impl Node {
         *lock(&self.0.local.backups) = backups;
     }
 
-    /// Removes a replica from the cluster, on behalf of `by`, and waits until it has no vote. Its id is never
+    /// Lets a replica finish its mints, removes it on behalf of `by`, and waits until it has no vote. Its id is never
     /// used again; to join again, it needs an empty data directory.
     ///
     /// # Errors
     /// [`Error::Refused`] if there is no such replica, [`Error::Config`] if it is the last one,
-    /// [`Error::NoMajority`] if too few of the others answer, [`Error::Propose`] if no leader does, and
-    /// [`Error::StillVotes`] if the replica was removed, but its vote is still needed.
+    /// [`Error::NoMajority`] if too few of the others answer, [`Error::Propose`] if no leader does,
+    /// [`Error::StillMints`] if its mints take longer, and [`Error::StillVotes`] if the replica was removed, but its vote is still needed.
     pub async fn remove_replica(
         &self,
         by: Option<Origin>,
         replica: ReplicaId,
     ) -> Result<(), Error> {
-        let local = &self.0.local;
+        self.check_removal(replica)?;
+        drain::run(&self.0.local, by.clone(), replica).await?;
+        self.remove_drained(by, replica).await
+    }
+
+    fn check_removal(&self, replica: ReplicaId) -> Result<(), Error> {
         let state = self.state();
         if state.replicas.len() == 1 && state.replicas.contains_key(&replica) {
             let problem = "the last replica of a cluster cannot be removed";
             return Err(Error::Config(problem.to_owned()));
         }
-        members::may_remove(local, replica)?;
+        members::may_remove(&self.0.local, replica)
+    }
+
+    async fn remove_drained(&self, by: Option<Origin>, replica: ReplicaId) -> Result<(), Error> {
+        let local = &self.0.local;
+        self.check_removal(replica)?;
         let command = Command::RemoveReplica(RemoveReplica { replica });
         match self.propose_for(by, command).await?.outcome {
             Ok(Done::Changed(false)) if !members::votes(local, replica) => {
@@ -309,7 +319,7 @@ impl Node {
         let me = local.me.replica;
         // A newly elected leader does not know yet which standbys can take over.
         let deadline = Instant::now() + local.timing.stable_after + local.timing.propose;
-        while let Err(error) = self.remove_replica(None, me).await {
+        while let Err(error) = self.remove_drained(None, me).await {
             if !matches!(error, Error::NoMajority { .. }) || Instant::now() > deadline {
                 return Err(error);
             }

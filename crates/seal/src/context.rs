@@ -107,7 +107,9 @@ impl<'a> From<&'a Place> for Context<'a> {
     fn from(place: &'a Place) -> Self {
         match place {
             Place::Value { credential, output } => Self::value(credential, output),
-            Place::Material { credential, name } => Self::material(credential, name),
+            Place::Material { credential, name }
+            | Place::TrialMaterial { credential, name }
+            | Place::UndoMaterial { credential, name } => Self::material(credential, name),
             Place::SigningKey(id) => Self::signing_key(*id),
             Place::ClusterCa | Place::NextClusterCa => Self::ClusterCa,
             // Revoked values were moved without resealing.

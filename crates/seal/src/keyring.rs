@@ -5,8 +5,10 @@ use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use aws_lc_rs::hmac;
+use evermint_core::id::Workspace;
 use evermint_core::keys;
 use evermint_core::secret::{DataKeyId, Sealed, Secret, WrappedKey};
+use evermint_core::spent::Fingerprint;
 use evermint_core::state::State;
 use zeroize::Zeroizing;
 
@@ -18,6 +20,9 @@ const PROOFS_MAX: usize = 2;
 
 /// The associated data of wrapped keys; no sealed value uses it.
 const WRAP: &[u8] = b"evermint/wrap/1";
+
+/// Derives the key of fingerprints from a data key.
+const FINGERPRINTS: &[u8] = b"evermint/fingerprint/1";
 
 /// Creates a random data key and wraps it.
 ///
@@ -36,12 +41,18 @@ fn wrap(kek: &Kek, key: &[u8]) -> Result<WrappedKey, Error> {
     })
 }
 
+/// An unwrapped data key.
+struct DataKey {
+    cipher: Cipher,
+    fingerprints: hmac::Key,
+}
+
 /// Seals and opens values. Each process has one, shared between threads.
 pub struct Keyring {
     kek: Kek,
     /// The previous KEK, during a KEK rotation.
     former: Option<Kek>,
-    keys: RwLock<BTreeMap<DataKeyId, Arc<Cipher>>>,
+    keys: RwLock<BTreeMap<DataKeyId, Arc<DataKey>>>,
 }
 
 impl Keyring {
@@ -126,9 +137,9 @@ impl Keyring {
     ) -> Result<(), Error> {
         for (id, wrapped) in keys {
             if self.key(id).is_none() {
-                let cipher = Arc::new(self.unwrap_key(id, wrapped)?);
+                let key = Arc::new(self.unwrap_key(id, wrapped)?);
                 let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
-                keys.entry(id).or_insert(cipher);
+                keys.entry(id).or_insert(key);
             }
         }
         Ok(())
@@ -146,7 +157,7 @@ impl Keyring {
     /// [`Error::NoDataKey`] if none is loaded; [`Error::NoRandomness`].
     pub fn seal(&self, context: &Context<'_>, secret: &Secret) -> Result<Sealed, Error> {
         let id = self.active().ok_or(Error::NoDataKey)?;
-        let cipher = self.key(id).ok_or(Error::NoDataKey)?;
+        let cipher = &self.key(id).ok_or(Error::NoDataKey)?.cipher;
         let (nonce, ciphertext) = cipher.seal(&context.associated_data(), secret.expose())?;
         Ok(Sealed {
             key: id,
@@ -161,16 +172,33 @@ impl Keyring {
     /// [`Error::UnknownDataKey`], or [`Error::Refused`] if the value was modified or sealed for
     /// another place.
     pub fn open(&self, context: &Context<'_>, sealed: &Sealed) -> Result<Secret, Error> {
-        let cipher = self
+        let key = self
             .key(sealed.key)
             .ok_or(Error::UnknownDataKey(sealed.key))?;
-        cipher
+        key.cipher
             .open(&context.associated_data(), sealed.nonce, &sealed.ciphertext)
             .map(|mut clear| Secret::new(std::mem::take(&mut *clear)))
             .map_err(|_| Error::Refused(context.to_string()))
     }
 
-    fn key(&self, id: DataKeyId) -> Option<Arc<Cipher>> {
+    /// The keyed hash of a refresh token: HMAC-SHA-256 with a key derived from the first data key. That key is never
+    /// deleted, so fingerprints stay the same after rotations of keys and in a restored cluster.
+    ///
+    /// # Errors
+    /// [`Error::NoDataKey`] if none is loaded.
+    pub fn fingerprint(&self, workspace: &Workspace, token: &Secret) -> Result<Fingerprint, Error> {
+        let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
+        let (_, first) = keys.first_key_value().ok_or(Error::NoDataKey)?;
+        let mut hash = hmac::Context::with_key(&first.fingerprints);
+        hash.update(workspace.as_str().as_bytes());
+        hash.update(b"\n");
+        hash.update(token.expose());
+        let tag = hash.sign();
+        let head = tag.as_ref().first_chunk().expect("a tag has 32 bytes");
+        Ok(Fingerprint(u64::from_be_bytes(*head)))
+    }
+
+    fn key(&self, id: DataKeyId) -> Option<Arc<DataKey>> {
         let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);
         keys.get(&id).cloned()
     }
@@ -210,10 +238,14 @@ impl Keyring {
         opened.map_err(|_| Error::DamagedDataKey(id))
     }
 
-    fn unwrap_key(&self, id: DataKeyId, wrapped: &WrappedKey) -> Result<Cipher, Error> {
+    fn unwrap_key(&self, id: DataKeyId, wrapped: &WrappedKey) -> Result<DataKey, Error> {
         let clear = self.unwrap_bytes(id, wrapped)?;
         let key = clear.as_slice().try_into();
-        Ok(Cipher::new(key.map_err(|_| Error::DamagedDataKey(id))?))
+        let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &clear), FINGERPRINTS);
+        Ok(DataKey {
+            cipher: Cipher::new(key.map_err(|_| Error::DamagedDataKey(id))?),
+            fingerprints: hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref()),
+        })
     }
 }
 
@@ -315,6 +347,23 @@ mod tests {
             ..old
         };
         assert!(ring.open(&place, &relabelled).is_err());
+    }
+
+    #[test]
+    fn a_fingerprint_outlasts_new_keys_and_belongs_to_one_cluster_and_workspace() {
+        let kek = Kek::generate().unwrap();
+        let (ring, other) = (keyring(&kek, &[1]), keyring(&kek, &[1]));
+        let hash = |ring: &Keyring, workspace: &str, token: &str| {
+            let workspace = Workspace::new(workspace).unwrap();
+            ring.fingerprint(&workspace, &Secret::from(token)).unwrap()
+        };
+        let first = hash(&ring, "a", "rt-0");
+        let next = generate_data_key(&kek).unwrap();
+        ring.load([(DataKeyId(2), &next)]).unwrap();
+        assert_eq!(hash(&ring, "a", "rt-0"), first);
+        assert_ne!(hash(&ring, "a", "rt-1"), first);
+        assert_ne!(hash(&ring, "b", "rt-0"), first);
+        assert_ne!(hash(&other, "a", "rt-0"), first);
     }
 
     #[test]

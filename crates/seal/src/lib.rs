@@ -13,6 +13,7 @@ mod context;
 mod error;
 mod kek;
 mod keyring;
+pub mod refresh_token;
 pub mod rotation;
 
 pub use context::Context;

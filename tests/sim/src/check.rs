@@ -7,16 +7,19 @@ use evermint_core::command::{
     AbandonTicket, Answer, Command, CommitMint, ExpireTicket, FailMint, GrantTicket,
 };
 use evermint_core::credential::{Credential, Phase, TicketEnd, Verdict};
+use evermint_core::doubt::GraceWindow;
 use evermint_core::id::CredentialId;
 use evermint_core::invariant;
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::UnixMs;
+use evermint_core::version::LEVEL_3;
 
 use crate::config::Slot;
 use crate::hardware::{EPOCH, Time};
 use crate::issuer::{Fate, RefreshToken, Request};
 use crate::mutant::Mutant;
+use crate::slips::MISTYPED;
 use crate::world::{EventKind, Global, Granted, World};
 
 /// How long a replica has to run without a fault before its journal counts as reachable, in milliseconds.
@@ -50,6 +53,7 @@ impl World {
             self.broken(violation.promise, violation.what);
         }
         self.check_early(before, after, command, answer);
+        self.check_grants_kept(before, after, command);
         self.check_revocations(before, after, command, answer);
         let (Command::GrantTicket(GrantTicket { credential, .. })
         | Command::CommitMint(CommitMint { credential, .. })
@@ -126,12 +130,24 @@ impl World {
         let Phase::InDoubt(doubt) = &was.phase else {
             return;
         };
+        if is.is_on_trial() {
+            return;
+        }
         self.coverage.note("tickets that retry a mint in doubt");
-        if doubt.waits() {
+        if doubt.waits() && !doubt.is_lost() {
             self.check_recovery_grace(ticket.id);
         }
         let wait = self.config.settings.doubt_wait_ms;
-        if u128::from(wait) > ticket.granted_at.since(doubt.since).as_millis() {
+        let window = is.refresh.as_ref();
+        let window = window.and_then(|r| GraceWindow::of(self.consensus.state(), r));
+        let is_in_grace = window.is_some_and(|window| ticket.granted_at <= window.last_start);
+        let is_early = u128::from(wait) > ticket.granted_at.since(doubt.since).as_millis();
+        if is_in_grace {
+            self.coverage.note("retries in a grace period");
+        } else if is_early && doubt.is_lost() {
+            self.coverage.note("retries that waited for no journal");
+        }
+        if is_early && (is_in_grace || !doubt.is_lost()) {
             self.hasty.insert(ticket.id);
         }
         // G5: a new ticket may not supersede a response that is on the disk of a reachable replica, while
@@ -183,7 +199,9 @@ impl World {
     fn check_commit(&mut self, was: &Credential, is: &Credential) {
         self.coverage.note("mints committed");
         let open = was.open_ticket();
-        let Some(ticket) = open.filter(|t| t.attempt == was.attempt) else {
+        // The tickets of a trial do not end the doubt of the working grant.
+        let was_changed = was.refresh.iter().any(|r| r.changes.is_some());
+        let Some(ticket) = open.filter(|t| t.attempt == was.attempt || was_changed) else {
             return self.broken("G3", format!("{}: committed without a ticket", is.id));
         };
         if is.generation != was.generation.next() {
@@ -266,7 +284,15 @@ impl World {
             let what = format!("{ticket} presented {token:?}, whose successor is known");
             self.broken("G5", what);
         } else if self.hasty.contains(&ticket) {
-            if self.time_lost_since(token) > 500 {
+            let is_level_3 = self.consensus.state().meta.feature_level >= LEVEL_3;
+            if is_level_3
+                && self
+                    .issuer
+                    .was_sent_in_grace(&self.issuer.requests[request])
+            {
+                self.coverage
+                    .note("retries that the issuer handled after its grace period");
+            } else if self.time_lost_since(token) > 500 {
                 self.coverage
                     .note("grace periods misjudged by wall clocks that were set back");
             } else {
@@ -438,7 +464,7 @@ impl World {
             let Some(refresh) = &c.refresh else {
                 return false;
             };
-            if c.phase != Phase::Idle {
+            if c.phase != Phase::Idle || c.trial().is_some() {
                 return true;
             }
             let before = healed.newest.get(&c.id).copied().unwrap_or_default();
@@ -472,7 +498,7 @@ impl World {
             }
             return;
         }
-        if self.spoiled.contains(&token.family) && is_final {
+        if (self.spoiled.contains(&token.family) || token.family == MISTYPED) && is_final {
             return;
         }
         self.coverage

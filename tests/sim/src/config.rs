@@ -2,6 +2,7 @@
 
 use evermint_core::settings::Settings;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
+use evermint_core::version::LEVEL_3;
 
 use crate::hardware::Time;
 use crate::rng::SeededRng;
@@ -16,6 +17,8 @@ pub struct Config {
     pub seed: u64,
     /// Number of replicas.
     pub replicas: usize,
+    /// The feature level of the replicas at the start.
+    pub level: u32,
     /// Grant of each credential.
     pub credentials: Vec<Grant>,
     /// Number of sandboxes.
@@ -83,6 +86,23 @@ pub enum Step {
     Recorded,
     /// The commit was acknowledged.
     Committed,
+}
+
+/// What an operator gives for a credential that has a refresh token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Slip {
+    /// The first token of the grant, as a script does that runs again.
+    FirstToken,
+    /// The token before the stored one.
+    PreviousToken,
+    /// A token that the issuer does not know.
+    MistypedToken,
+    /// The first token of another grant.
+    NewGrant,
+    /// Another time of the refresh, without material.
+    Timing,
+    /// Other scopes, without material.
+    Scopes,
 }
 
 /// A fault, or an operation of an operator or a sandbox.
@@ -177,6 +197,22 @@ pub enum Fault {
     Reconfigure {
         /// Index of the credential.
         credential: usize,
+    },
+    /// An operator changes a refresh by the commands of level 3.
+    Give {
+        /// Index of the credential.
+        credential: usize,
+        /// The input.
+        slip: Slip,
+        /// Whether two operators do so at once.
+        twice: bool,
+    },
+    /// An operator removes a running replica.
+    Remove {
+        /// The machine.
+        slot: Slot,
+        /// How often the gateway has checked whether the replica is drained.
+        checks: u32,
     },
     /// An operator deletes the refresh configuration, and creates a new one later.
     DeleteRefresh {
@@ -279,6 +315,7 @@ impl Config {
         let mut config = Self {
             seed,
             replicas,
+            level: SeededRng::new(seed, 5).pick(&[1, LEVEL_3]),
             credentials,
             sandboxes: 2,
             duration: d.range(30_000, 120_000),
@@ -307,7 +344,7 @@ impl Config {
     /// Chooses the faults and their times.
     fn plan(&self, d: &mut SeededRng) -> Vec<(Time, Fault)> {
         type Draw = fn(&Config, &mut SeededRng) -> Fault;
-        let kinds: [(Draw, u64); 20] = [
+        let kinds: [(Draw, u64); 22] = [
             (|c, d| c.crash(d), 6),
             (|c, d| c.crash_at(d), 8),
             (|c, d| c.pause(d), 6),
@@ -373,6 +410,8 @@ impl Config {
                 },
                 3,
             ),
+            (|c, d| c.give(d), 16),
+            (|c, d| c.remove(d), 3),
         ];
         let mut schedule = Vec::new();
         for (draw, most) in kinds {
@@ -506,6 +545,30 @@ impl Config {
             slot: d.below(self.replicas),
             by: if d.chance(500) { by } else { -by },
         }
+    }
+
+    /// Half of these commands come during a mint.
+    fn give(&self, d: &mut SeededRng) -> Fault {
+        let fault = Fault::Give {
+            credential: d.below(self.credentials.len()),
+            slip: d.pick(&[
+                Slip::FirstToken,
+                Slip::PreviousToken,
+                Slip::MistypedToken,
+                Slip::NewGrant,
+                Slip::Timing,
+                Slip::Scopes,
+            ]),
+            twice: d.chance(300),
+        };
+        match d.chance(500) {
+            true => self.at(d, fault),
+            false => fault,
+        }
+    }
+
+    fn remove(&self, d: &mut SeededRng) -> Fault {
+        self.at(d, Fault::Remove { slot: 0, checks: 0 })
     }
 
     fn operate(&self, d: &mut SeededRng) -> Fault {

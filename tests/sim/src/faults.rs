@@ -22,6 +22,7 @@ impl Fault {
                 suspended,
             },
             Self::StepWall { by, .. } => Self::StepWall { slot, by },
+            Self::Remove { checks, .. } => Self::Remove { slot, checks },
             Self::Cut { ways, length } => {
                 let one = ways.first().map_or(0, |(a, _)| *a);
                 let swap = |s: Slot| match s {
@@ -139,6 +140,12 @@ impl World {
                 self.perform(vec![delete], 1);
                 self.perform(vec![command], pause);
             }
+            Fault::Give {
+                credential,
+                slip,
+                twice,
+            } => self.slip(credential, slip, twice),
+            Fault::Remove { slot, checks } => self.remove(slot, checks),
             Fault::Recreate { credential } => self.recreate(credential),
             Fault::Rekey { credential } => self.rekey(credential),
             Fault::Detach {

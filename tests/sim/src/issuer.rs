@@ -89,6 +89,8 @@ pub(crate) struct Request {
     pub deadline: Deadline,
     /// The presented refresh token, unless the strategy needs none.
     pub token: Option<RefreshToken>,
+    /// When it was sent.
+    pub sent_at: Time,
     /// Whether the connection is open.
     pub open: bool,
     /// When it was closed, if it was.
@@ -191,6 +193,15 @@ impl Issuer {
             );
         }
         Verdict::Token(self.next, rotated)
+    }
+
+    /// Whether a request was sent while the issuer's grace period for its token lasted.
+    pub(crate) fn was_sent_in_grace(&self, request: &Request) -> bool {
+        let chain = request.token.and_then(|t| self.chains.get(&t.family));
+        chain.is_some_and(|chain| match chain.replay {
+            ReplayPolicy::Grace(ms) => request.sent_at < chain.used_at + ms,
+            ReplayPolicy::Safe | ReplayPolicy::Strict => false,
+        })
     }
 
     /// Whether the issuer still accepts `token` as the newest of its family.

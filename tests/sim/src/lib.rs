@@ -28,6 +28,7 @@ mod revoking;
 pub mod rng;
 mod shell;
 pub mod shrink;
+mod slips;
 mod world;
 
 pub use config::Config;

@@ -4,16 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use evermint_core::command::{Command, Proposal, RaiseFeatureLevel, RemoveReplica};
+use evermint_core::command::{Command, DrainReplica, Proposal, RaiseFeatureLevel, RemoveReplica};
+use evermint_core::doubt::answers_owed;
 use evermint_core::id::{InstallationId, ReplicaId, RequestId};
 use evermint_core::time::MonoMs;
+use evermint_core::version::LEVEL_3;
 use evermint_protocol::membership::{Membership, MembershipStep, next_feature_level, next_step};
 use evermint_protocol::voters::{
     Contact, Observer, RegisteredReplicas, VOTERS_MAX, VoterHealth, check_removal, majority,
     next_voters,
 };
 
-use crate::config::Slot;
+use crate::config::{Fault, Slot};
 use crate::mutant::Mutant;
 use crate::world::{EventKind, Global, Local, World};
 
@@ -25,6 +27,9 @@ const LAG_MAX: usize = 20;
 
 /// How often a replica that leaves checks whether it may stop, in milliseconds.
 const LEAVE_CHECK: u64 = 300;
+
+/// How long a drained replica gets no tickets, in milliseconds.
+const DRAIN: u64 = 30_000;
 
 /// The members of the cluster, as Raft has them.
 #[derive(Default)]
@@ -257,7 +262,7 @@ impl World {
     /// A replica starts to leave the cluster: it finishes its mints, is removed, and stops after it has lost
     /// its vote. Another one takes its place after `away`.
     pub(crate) fn leave(&mut self, slot: Slot, away: u64) {
-        if self.replicas[slot].up && !self.replicas[slot].is_leaving {
+        if self.replicas[slot].up && !self.replicas[slot].is_leaving && self.removing.is_none() {
             self.replicas[slot].is_leaving = true;
             let installation = self.replicas[slot].installation;
             self.check_leave(slot, installation, away);
@@ -288,15 +293,7 @@ impl World {
             let tickets = state.ticketed().filter_map(|c| c.ticket());
             let has_ticket = tickets.into_iter().any(|ticket| ticket.owner == id);
             let mints = has_ticket || !replica.journal.is_empty();
-            let Some(leader) = self.consensus.leader.filter(|_| !mints) else {
-                return;
-            };
-            let voters = self.voter_ids().into_keys().collect();
-            let health = &self.replicas[leader].observations.health;
-            let leader = self.id_of(leader).unwrap_or(id);
-            let may_leave =
-                state.replicas.len() > 1 && check_removal(leader, &voters, health, id).is_ok();
-            if may_leave && !has_shards {
+            if !mints && !has_shards && self.may_remove(id) {
                 self.perform(
                     vec![Command::RemoveReplica(RemoveReplica { replica: id })],
                     1,
@@ -318,8 +315,54 @@ impl World {
         }
     }
 
+    /// Whether the leader's view allows the removal of a replica.
+    fn may_remove(&self, id: ReplicaId) -> bool {
+        let Some(leader) = self.consensus.leader else {
+            return false;
+        };
+        let voters = self.voter_ids().into_keys().collect();
+        let health = &self.replicas[leader].observations.health;
+        let leader = self.id_of(leader).unwrap_or(id);
+        self.consensus.state().replicas.len() > 1
+            && check_removal(leader, &voters, health, id).is_ok()
+    }
+
+    /// An operator removes a running replica, one at a time: it is drained, and removed when it owes no answer.
+    pub(crate) fn remove(&mut self, slot: Slot, checks: u32) {
+        let state = self.consensus.state();
+        let Some(replica) = self
+            .id_of(slot)
+            .filter(|id| state.replicas.contains_key(id))
+        else {
+            return;
+        };
+        let is_drained = state.is_draining(replica, state.meta.clock)
+            && (answers_owed(state, replica) == 0
+                || self.mutant == Some(Mutant::RemoveWhileMinting));
+        if checks == 0 {
+            let is_busy = self.removing.is_some() || self.replicas.iter().any(|r| r.is_leaving);
+            if is_busy || state.meta.feature_level < LEVEL_3 || !self.may_remove(replica) {
+                return;
+            }
+            self.removing = Some(replica);
+            let for_ms = DRAIN;
+            self.perform(
+                vec![Command::DrainReplica(DrainReplica { replica, for_ms })],
+                1,
+            );
+        } else if self.removing != Some(replica) || u64::from(checks) * LEAVE_CHECK > DRAIN / 2 {
+            return;
+        } else if is_drained && self.may_remove(replica) {
+            return self.perform(vec![Command::RemoveReplica(RemoveReplica { replica })], 1);
+        }
+        let checks = checks + 1;
+        let again = Global::Fault(Fault::Remove { slot, checks });
+        self.after(LEAVE_CHECK, EventKind::Global(again));
+    }
+
     /// Handles the removal of a replica. Its process may have restarted since it started to leave.
     pub(crate) fn removed(&mut self, replica: ReplicaId) {
+        self.removing.take_if(|removing| *removing == replica);
         if let Some(slot) = self.slot_of(replica) {
             let installation = self.replicas[slot].installation;
             let check = Global::CheckLeave(slot, installation, LEAVE_CHECK);
@@ -332,7 +375,7 @@ impl World {
         if self.replicas[slot].up {
             self.coverage.note("upgrades");
             self.kill(slot);
-            self.replicas[slot].version = 2;
+            self.replicas[slot].version = LEVEL_3;
             self.after(200, EventKind::Global(Global::Restart(slot)));
         }
     }

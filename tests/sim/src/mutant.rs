@@ -35,11 +35,17 @@ pub enum Mutant {
     LeaveBeforeCommit,
     /// The feature level is raised as soon as one replica supports it.
     RaiseLevelEarly,
+    /// A refresh token replaces the working one before it has minted.
+    ReplaceWithoutTrial,
+    /// Mints do not record the refresh tokens that they spend.
+    ForgetSpentTokens,
+    /// A replica is removed without waiting for its mints.
+    RemoveWhileMinting,
 }
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 19] = [
         Self::SkipDeadline,
         Self::ExpireByWallClock,
         Self::AcceptReplacedTicket,
@@ -56,6 +62,9 @@ impl Mutant {
         Self::GambleAtOnce,
         Self::LeaveBeforeCommit,
         Self::RaiseLevelEarly,
+        Self::ReplaceWithoutTrial,
+        Self::ForgetSpentTokens,
+        Self::RemoveWhileMinting,
     ];
 
     /// The guarantee that this defect violates.
@@ -67,9 +76,11 @@ impl Mutant {
             Self::ForgetJournal
             | Self::SendUnannounced
             | Self::CommitUnjournalled
+            | Self::ForgetSpentTokens
             | Self::GambleAtOnce => "G5",
             Self::IgnoreMinGeneration | Self::ServeUnsettled => "G6",
             Self::StalenessByMonotonicClock | Self::StampByOwnWall => "G7",
+            Self::ReplaceWithoutTrial | Self::RemoveWhileMinting => "G13",
             Self::ForgetEarly => "I10",
             Self::LeaveBeforeCommit => "liveness",
             Self::RaiseLevelEarly => "upgrade",

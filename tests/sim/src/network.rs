@@ -100,6 +100,8 @@ impl World {
                 if let Some(me) = me
                     && replica.state.replicas.contains_key(&me.replica)
                 {
+                    let now = replica.clock.read(boot);
+                    let is_leaving = is_leaving || replica.state.is_draining(me.replica, now);
                     let (observations, leader) = (&mut replica.observations, &mut replica.leader);
                     observations.heartbeat(me.replica, version, boot);
                     leader.heartbeat(me.replica, me.session, !is_leaving, mono);

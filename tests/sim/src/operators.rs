@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use evermint_core::command::{
     Answer, AttachProvider, Bootstrap, Command, ConfigureRefresh, CreateProvider, CreateSandbox,
-    DeleteProvider, DeleteRefresh, DeleteRoute, DetachProvider, Proposal, Refusal, RegisterReplica,
-    ReplaceMaterial, RevokeProvider, RevokeRefresh, RevokeValue, RotateCredential, SetRoute,
-    UpdateProvider,
+    DeleteProvider, DeleteRefresh, DeleteRoute, DetachProvider, Proposal, RaiseFeatureLevel,
+    Refusal, RegisterReplica, ReplaceMaterial, RevokeProvider, RevokeRefresh, RevokeValue,
+    RotateCredential, SetRoute, UpdateProvider,
 };
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::{
@@ -48,7 +48,8 @@ impl World {
                 wall_off: self.rng.range(0, 200) as i64 - 100,
             };
             let installation = InstallationId(self.rng.id());
-            let replica = Replica::new(hardware, installation, lost_after);
+            let mut replica = Replica::new(hardware, installation, lost_after);
+            replica.version = self.config.level;
             self.replicas.push(replica);
         }
         self.consensus.history.push(Default::default());
@@ -66,6 +67,10 @@ impl World {
         })];
         for slot in 1..self.replicas.len() {
             commands.push(self.register(slot));
+        }
+        let level = self.config.level;
+        if level > 1 {
+            commands.push(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
         }
         for index in 0..self.config.credentials.len() {
             let id = self.rng.id();

@@ -7,6 +7,7 @@ use evermint_core::id::{CredentialId, RequestId, TicketId};
 use evermint_core::mint::{Failure, FailureClass, SealedMint};
 use evermint_core::port::ProposeError;
 use evermint_core::secret::{DataKeyId, Sealed};
+use evermint_core::version::LEVEL_3;
 use evermint_protocol::journal::{JournalEntry, Progress};
 use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, MintTask, Now, Owner};
 
@@ -15,6 +16,7 @@ use crate::issuer::{Fate, RefreshToken, Request, Verdict};
 use crate::mutant::Mutant;
 use crate::network::Proposer;
 use crate::operators::further_outputs;
+use crate::slips::fingerprint;
 use crate::world::{EventKind, Global, Local, World};
 
 /// How long an issuer may go on with the request of a closed connection, in milliseconds.
@@ -310,6 +312,7 @@ impl World {
             slot,
             deadline: task.deadline,
             token,
+            sent_at: now,
             open: true,
             closed_at: 0,
             received: false,
@@ -397,7 +400,13 @@ impl World {
         let further = further_outputs(grant.strategy, credential).into_values();
         let output = sealed(format!("at-{token}"));
         let material = rotated.map(|t| ("refresh_token".to_owned(), sealed(t.text())));
+        let Request {
+            slot, token: used, ..
+        } = self.issuer.requests[request];
+        let remembers = self.replicas[slot].state.meta.feature_level >= LEVEL_3
+            && self.mutant != Some(Mutant::ForgetSpentTokens);
         SealedMint {
+            spent: used.filter(|_| remembers).map(fingerprint),
             outputs: std::iter::once(credential.key.clone())
                 .chain(further)
                 .map(|key| (key, output.clone()))

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
 use evermint_core::command::{Answer, Proposal};
 use evermint_core::id::{
-    CredentialId, Generation, InstallationId, Position, RequestId, SessionId, TicketId,
+    CredentialId, Generation, InstallationId, Position, ReplicaId, RequestId, SessionId, TicketId,
 };
 use evermint_core::mint::{Failure, SealedMint};
 use evermint_core::revocation::RevocationId;
@@ -64,6 +64,8 @@ pub struct World {
     /// When each ticket was first requested.
     pub(crate) asked: BTreeMap<TicketId, Time>,
     pub(crate) outage: Outage,
+    /// The replica that an operator is removing.
+    pub(crate) removing: Option<ReplicaId>,
     /// Machines whose wall clocks were set.
     pub(crate) set: BTreeSet<Slot>,
     /// Whether at least half of the voters had their wall clocks set at some time.
@@ -244,6 +246,7 @@ impl World {
             pushed_at: None,
             asked: BTreeMap::new(),
             outage: Outage::default(),
+            removing: None,
             set: BTreeSet::new(),
             most_walls_set: false,
             healed: None,

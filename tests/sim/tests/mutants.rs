@@ -96,3 +96,18 @@ fn a_feature_level_that_an_old_replica_does_not_know_is_caught() {
 fn a_gamble_at_the_moment_in_which_a_majority_comes_back_is_caught() {
     is_caught(Mutant::GambleAtOnce);
 }
+
+#[test]
+fn a_grant_that_is_replaced_without_a_trial_is_caught() {
+    is_caught(Mutant::ReplaceWithoutTrial);
+}
+
+#[test]
+fn a_spent_token_that_is_not_remembered_is_caught() {
+    is_caught(Mutant::ForgetSpentTokens);
+}
+
+#[test]
+fn a_removal_that_does_not_wait_for_mints_is_caught() {
+    is_caught(Mutant::RemoveWhileMinting);
+}

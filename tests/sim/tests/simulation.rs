@@ -62,6 +62,12 @@ const REACHED: &[&str] = &[
     "replicas replaced after the loss of a disk",
     "replicas that could not leave",
     "replicas that left",
+    "replicas removed after a drain",
+    "retries in a grace period",
+    "retries that waited for no journal",
+    "trials during a doubt",
+    "trials that replaced a grant",
+    "trials that were given up",
     "upgrades",
     "wall clocks set",
 ];

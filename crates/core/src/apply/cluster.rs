@@ -1,11 +1,12 @@
 //! Bootstrap, members and the assignment of shards.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::{Tx, changed};
 use crate::command::{
-    AssignShards, Bootstrap, ChangeSettings, ChooseVoters, CorrectClock, Done, Kind, Outcome,
-    RaiseFeatureLevel, Refusal, RegisterReplica, RemoveReplica,
+    AssignShards, Bootstrap, ChangeSettings, ChooseVoters, CorrectClock, Done, DrainReplica, Kind,
+    Outcome, RaiseFeatureLevel, Refusal, RegisterReplica, RemoveReplica,
 };
 use crate::id::{InstallationId, ReplicaId, ShardEpoch};
 use crate::placement::Assignment;
@@ -140,6 +141,20 @@ impl Tx<'_> {
         changed(true)
     }
 
+    /// The time is limited, so a removal that is interrupted leaves a replica that works.
+    pub(super) fn drain_replica(&mut self, command: &DrainReplica) -> Outcome {
+        let (replica, now) = (command.replica, self.stamp.at);
+        if !self.state.replicas.contains_key(&replica) {
+            return changed(false);
+        }
+        if !self.state.is_draining(replica, now) {
+            self.audit_change("drain-replica", replica);
+        }
+        let until = now + Duration::from_millis(command.for_ms);
+        self.state.meta.draining.insert(replica, until);
+        changed(true)
+    }
+
     /// The replica's tickets stay until the leader expires them.
     pub(super) fn remove_replica(&mut self, command: &RemoveReplica) -> Outcome {
         let replica = command.replica;
@@ -148,6 +163,10 @@ impl Tx<'_> {
             self.state.meta.voters.remove(&replica);
             self.touched.insert(Key::Replica(replica));
             self.audit_change("remove-replica", replica);
+            if self.is_level_3() {
+                self.state.meta.draining.remove(&replica);
+                self.give_up_journals_of(replica);
+            }
         }
         changed(removed)
     }

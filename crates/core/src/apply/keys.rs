@@ -76,6 +76,18 @@ impl Tx<'_> {
                 replace(credential.refresh.as_mut()?.material.get_mut(name)?)?;
                 self.put_credential(credential);
             }
+            Place::TrialMaterial { credential, name } => {
+                let mut credential = self.credential(credential).ok()?;
+                let changes = credential.refresh.as_mut()?.changes.as_mut()?;
+                replace(changes.trial.as_mut()?.refresh.material.get_mut(name)?)?;
+                self.put_credential(credential);
+            }
+            Place::UndoMaterial { credential, name } => {
+                let mut credential = self.credential(credential).ok()?;
+                let changes = credential.refresh.as_mut()?.changes.as_mut()?;
+                replace(changes.undo.as_mut()?.material.get_mut(name)?)?;
+                self.put_credential(credential);
+            }
             Place::SigningKey(id) => {
                 let mut key = self.state.signing_keys.get(id)?.as_ref().clone();
                 replace(&mut key.private)?;

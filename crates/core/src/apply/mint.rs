@@ -15,20 +15,21 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Tx;
+use super::change::TrialEnd;
 use crate::audit::{AuditEvent, MintEnd};
 use crate::command::{
     AbandonTicket, CommitMint, Done, ExpireTicket, FailMint, GrantTicket, Outcome, Refusal,
 };
 use crate::credential::{
-    Credential, Doubt, Health, LostMint, Phase, Reason, Refresh, Settled, Ticket, TicketEnd, Value,
-    Verdict,
+    Credential, Health, LostMint, Phase, Prospect, Reason, Refresh, Settled, Ticket, TicketEnd,
+    Value, Verdict,
 };
+use crate::doubt::{self, served};
 use crate::id::{CredentialId, TicketId};
 use crate::material_expiry;
 use crate::mint::{Failure, FailureClass};
-use crate::refresh::{self, Served};
+use crate::refresh;
 use crate::settings::Settings;
-use crate::strategy::ReplayPolicy;
 use crate::time::{UnixMs, millis};
 
 /// The number of failures in a row that all have an audit record.
@@ -45,7 +46,6 @@ impl Tx<'_> {
                 attempt: ticket.attempt,
             });
         }
-        let settings = self.settings();
         let granted_at = self.stamp.at;
         let owns = self.state.shards.get(&credential.shard).is_some_and(|a| {
             (a.replica, a.session, a.epoch) == (command.owner, command.session, command.shard_epoch)
@@ -53,21 +53,21 @@ impl Tx<'_> {
         // The grace period of the issuer may have ended since the beginning of the doubt.
         let wait_until = match (&credential.phase, &credential.refresh) {
             (Phase::InDoubt(doubt), Some(refresh)) => {
-                let (ticket, since) = (&doubt.ticket, doubt.since);
-                doubt_until(&settings, &credential, refresh, ticket, since, granted_at)
+                doubt::until(self.state, &credential, refresh, doubt, granted_at)
             }
             _ => granted_at,
         };
-        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        let refresh = credential.refresh.as_ref().ok_or(Refusal::NoRefresh)?;
         if refresh.config.strategy.is_pushed() {
             return Err(Refusal::Pushed);
         }
-        if !owns {
+        if !owns || self.state.is_draining(command.owner, granted_at) {
             return Err(Refusal::NotOwner);
         }
-        if refresh.epoch != command.epoch {
-            return Err(Refusal::EpochMismatch);
-        }
+        let minting = credential.refresh_of(command.epoch);
+        let minting = minting.ok_or(Refusal::EpochMismatch)?;
+        let is_trial = minting.epoch != refresh.epoch;
+        let limits = doubt::ticket_limits(self.state, &credential, minting);
         if (credential.generation, credential.attempt)
             != (command.expected_generation, command.expected_attempt)
         {
@@ -76,11 +76,23 @@ impl Tx<'_> {
                 attempt: credential.attempt,
             });
         }
-        if command.budget_ms > millis(settings.mint_budget()) {
+        if command.budget_ms > limits.budget_ms {
             return Err(Refusal::SettingsChanged);
         }
+        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         match &credential.phase {
             Phase::Ticketed(_) => return Err(Refusal::TicketOutstanding),
+            Phase::InDoubt(doubt) if is_trial => {
+                let mut doubt = doubt.as_ref().clone();
+                // The trial replaces the entry in this replica's journal.
+                if doubt.ticket.owner == command.owner && !doubt.is_lost() {
+                    let not_before = doubt.until;
+                    doubt.prospect = Prospect::Lost { not_before };
+                }
+                if let Some(trial) = refresh.changes.as_mut().and_then(|c| c.trial.as_mut()) {
+                    trial.doubt = Some(doubt);
+                }
+            }
             Phase::InDoubt(_) if granted_at < wait_until => {
                 return Err(Refusal::InDoubt { until: wait_until });
             }
@@ -92,11 +104,13 @@ impl Tx<'_> {
             }
             Phase::Idle => {}
         }
-        if refresh.health.is_final {
-            return Err(Refusal::Stopped);
+        if !is_trial {
+            if refresh.health.is_final {
+                return Err(Refusal::Stopped);
+            }
+            // This ticket fulfils an earlier request to rotate. A request during the ticket stays open.
+            refresh.due_reason = Reason::Retry;
         }
-        // This ticket fulfils an earlier request to rotate. A request during the ticket stays open.
-        refresh.due_reason = Reason::Retry;
         credential.attempt = credential.attempt.next();
         credential.phase = Phase::Ticketed(Box::new(Ticket {
             id: command.ticket,
@@ -107,7 +121,7 @@ impl Tx<'_> {
             epoch: command.epoch,
             reason: command.reason,
             granted_at,
-            ttl_ms: settings.ticket_ttl_ms,
+            ttl_ms: limits.ttl_ms,
         }));
         let attempt = credential.attempt;
         self.put_credential(credential);
@@ -126,6 +140,9 @@ impl Tx<'_> {
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer;
+        }
+        if credential.is_trial_ticket(ticket) {
+            self.adopt_trial(&mut credential);
         }
         let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
             return Err(Refusal::Voided);
@@ -153,6 +170,7 @@ impl Tx<'_> {
             end: TicketEnd::Committed(generation),
         });
         refresh.material.extend(mint.new_material.clone());
+        self.after_commit(&mut refresh, &ticket, mint);
         let sent_at = self.state.date(ticket.granted_at);
         let last_mint_at = refresh.last_mint_at.map(|at| self.state.date(at));
         material_expiry::learn(&mut refresh.learned_expiries, sent_at, last_mint_at, mint);
@@ -189,31 +207,39 @@ impl Tx<'_> {
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer.map(|_| Done::Settled);
         }
+        if credential.is_trial_ticket(ticket) {
+            return self.end_trial_mint(credential, &TrialEnd::Failed(failure));
+        }
         let consumes = |r: &Refresh| r.config.strategy.consumes_material();
         let answer_lost = failure.class == FailureClass::Unclear;
         if answer_lost && matches!(credential.phase, Phase::InDoubt(_)) {
-            return match is_of_phase(&credential, ticket) {
-                true => Ok(Done::Settled),
-                false => Err(Refusal::TicketNotCurrent),
-            };
+            if !is_of_phase(&credential, ticket) {
+                return Err(Refusal::TicketNotCurrent);
+            }
+            if self.is_level_3() {
+                self.give_up_journal(credential, Some(failure));
+            }
+            return Ok(Done::Settled);
         }
         let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
             return Err(Refusal::Voided);
         };
         if answer_lost && consumes(&refresh) {
-            let reason = (failure.cause.as_str(), failure.remedy.as_str());
-            self.enter_doubt(credential, refresh, ticket, reason);
+            self.enter_doubt(credential, refresh, ticket, Some(failure));
             return Ok(Done::Settled);
         }
         forget_loss(&mut refresh, &ticket);
-        refresh.failures = refresh.failures.saturating_add(1);
-        let is_repeated = is_repeated(&refresh, failure);
-        let settings = self.settings();
-        refresh.due_at = self.retry_at(&settings, &credential, &refresh, failure);
-        if refresh.due_reason != Reason::Rotate {
-            refresh.due_reason = Reason::Retry;
+        let mut is_repeated = false;
+        if !self.undo_amendment(&mut refresh, &ticket, failure) {
+            refresh.failures = refresh.failures.saturating_add(1);
+            is_repeated = repeats(&refresh, failure);
+            refresh.due_at = self.retry_at(&self.settings(), &credential, &refresh, failure);
+            self.keep_to_grace(&credential, &mut refresh);
+            if refresh.due_reason != Reason::Rotate {
+                refresh.due_reason = Reason::Retry;
+            }
+            refresh.health = self.diagnose(&credential, &refresh, failure);
         }
-        refresh.health = self.diagnose(&credential, &refresh, failure);
         credential.phase = Phase::Idle;
         credential.settled = Some(Settled {
             ticket: ticket.id,
@@ -244,10 +270,11 @@ impl Tx<'_> {
             Phase::Idle | Phase::InDoubt(_) => return Err(Refusal::TicketNotCurrent),
             Phase::Ticketed(_) => {}
         }
-        if let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? {
-            refresh.failures = refresh.failures.saturating_add(1);
-            let cause = "the mint did not end before its ticket expired";
-            self.enter_doubt(credential, refresh, ticket, (cause, ""));
+        if credential.is_trial_ticket(ticket) {
+            return self.end_trial_mint(credential, &TrialEnd::Expired);
+        }
+        if let (ticket, Some(refresh)) = self.claim_result(&mut credential, ticket)? {
+            self.enter_doubt(credential, refresh, ticket, None);
         }
         Ok(Done::Settled)
     }
@@ -261,6 +288,9 @@ impl Tx<'_> {
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer.map(|_| Done::Settled);
+        }
+        if credential.is_trial_ticket(ticket) {
+            return self.end_trial_mint(credential, &TrialEnd::Abandoned);
         }
         let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
             return Err(Refusal::Voided);
@@ -306,63 +336,6 @@ impl Tx<'_> {
                 Ok((ticket, None))
             }
         }
-    }
-
-    /// Records that the outcome of a mint is unknown. The issuer's replay policy determines how long the
-    /// cluster waits for the replica.
-    fn enter_doubt(
-        &mut self,
-        mut credential: Credential,
-        mut refresh: Refresh,
-        ticket: Ticket,
-        (cause, remedy): (&str, &str),
-    ) {
-        let settings = self.settings();
-        let now = self.stamp.at;
-        let until = doubt_until(&settings, &credential, &refresh, &ticket, now, now);
-        let doubt = Doubt {
-            ticket,
-            since: now,
-            until,
-        };
-        let waits = doubt.waits();
-        // Retries in doubt use the same material, so the first lost mint is the relevant one.
-        if refresh.config.strategy.consumes_material() {
-            refresh.lost.get_or_insert_with(|| Box::new(doubt.lost()));
-        }
-        if refresh.due_reason != Reason::Rotate {
-            refresh.due_reason = Reason::AfterDoubt;
-        }
-        refresh.due_at = match waits {
-            true => until,
-            false => {
-                let attempt = credential.attempt.0;
-                let failures = refresh.failures.max(1);
-                let served = served(&credential);
-                let id = &credential.id;
-                refresh::retry_at(&settings, id, attempt, failures, now, served, 0)
-            }
-        };
-        refresh.health = match waits {
-            true => self.health(
-                Verdict::InDoubt,
-                format!("{cause}; {}", named(&doubt.lost())),
-                match remedy {
-                    "" => format!(
-                        "start replica {} again with its disk; otherwise the old token is tried once at the end of the waiting time",
-                        doubt.ticket.owner
-                    ),
-                    remedy => remedy.to_owned(),
-                },
-            ),
-            false => self.health(Verdict::Retrying, cause.to_owned(), String::new()),
-        };
-        let id = credential.id.clone();
-        let ticket = doubt.ticket.clone();
-        credential.phase = Phase::InDoubt(Box::new(doubt));
-        credential.refresh = Some(refresh);
-        self.put_credential(credential);
-        self.audit_mint(&id, &ticket, MintEnd::InDoubt);
     }
 
     fn retry_at(
@@ -424,7 +397,7 @@ impl Tx<'_> {
         }
     }
 
-    fn health(&self, verdict: Verdict, cause: String, remedy: String) -> Health {
+    pub(super) fn health(&self, verdict: Verdict, cause: String, remedy: String) -> Health {
         Health {
             verdict,
             cause,
@@ -434,7 +407,7 @@ impl Tx<'_> {
         }
     }
 
-    fn audit_mint(&mut self, id: &CredentialId, ticket: &Ticket, end: MintEnd) {
+    pub(super) fn audit_mint(&mut self, id: &CredentialId, ticket: &Ticket, end: MintEnd) {
         let mut unrecorded = 0;
         if let Ok(mut credential) = self.credential(id)
             && let Some(refresh) = &mut credential.refresh
@@ -457,7 +430,7 @@ impl Tx<'_> {
 
 /// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record is written
 /// only each time their number doubles.
-fn is_repeated(refresh: &Refresh, failure: &Failure) -> bool {
+fn repeats(refresh: &Refresh, failure: &Failure) -> bool {
     refresh.failures > FAILURES_RECORDED
         && !refresh.failures.is_power_of_two()
         && refresh.health.cause == failure.cause
@@ -483,40 +456,6 @@ fn forget_loss(refresh: &mut Refresh, ticket: &Ticket) {
     refresh.lost.take_if(|lost| lost.ticket == ticket.id);
 }
 
-/// The time until which the material of `ticket` must not be tried again, calculated at `at`, for a doubt that
-/// began at `since`. An issuer's grace period starts with the first mint that may have used the material. It helps
-/// only if it lasts until the next ticket expires, because the request may be sent that late.
-fn doubt_until(
-    settings: &Settings,
-    credential: &Credential,
-    refresh: &Refresh,
-    ticket: &Ticket,
-    since: UnixMs,
-    at: UnixMs,
-) -> UnixMs {
-    let spent_at = refresh.lost.as_ref().map_or(ticket.granted_at, |l| l.at);
-    let latest = at + Duration::from_millis(settings.ticket_ttl_ms);
-    let waits = refresh.config.strategy.consumes_material()
-        && match refresh.config.replay {
-            ReplayPolicy::Safe => false,
-            ReplayPolicy::Grace(ms) => latest > spent_at + Duration::from_millis(ms),
-            ReplayPolicy::Strict => true,
-        };
-    if !waits {
-        return since;
-    }
-    let wait_end = since + Duration::from_millis(settings.doubt_wait_ms);
-    served(credential).map_or(wait_end, |s| s.mandatory_from().max(wait_end))
-}
-
-fn served(credential: &Credential) -> Option<Served> {
-    let value = credential.value.as_ref()?;
-    Some(Served {
-        issued_at: value.issued_at,
-        expires_at: value.expires_at?,
-    })
-}
-
-fn named(lost: &LostMint) -> String {
+pub(super) fn named(lost: &LostMint) -> String {
     format!("mint {} by replica {}", lost.ticket, lost.replica)
 }

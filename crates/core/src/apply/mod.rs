@@ -6,12 +6,14 @@
 //!
 //! Each family of commands has a file: `admission`, `audit`, `client`, `cluster`, `keys`,
 //! `provider`, `profile`, `refresh`, `route`, `sandbox`, `mint`, the mint protocol, and
-//! `revocation`. `restart` begins a cluster again from a saved state.
+//! `revocation`. `change` keeps working grants, and `doubt` plans retries. `restart` begins a cluster again from a saved state.
 
 mod admission;
 mod audit;
+mod change;
 mod client;
 mod cluster;
+mod doubt;
 mod keys;
 mod mint;
 mod profile;
@@ -214,6 +216,9 @@ impl Tx<'_> {
             Command::ReplaceClusterCa(c) => self.replace_cluster_ca(c),
             Command::AdvanceClusterCa(c) => self.advance_cluster_ca(c),
             Command::RecordRenewal(c) => self.record_renewal(c),
+            Command::ReplaceGrant(c) => self.replace_grant(c),
+            Command::AmendRefresh(c) => self.amend_refresh(c),
+            Command::DrainReplica(c) => self.drain_replica(c),
             #[cfg(feature = "next-version")]
             Command::SetNext(c) => {
                 self.state.meta.next = Some(c.value);
@@ -224,6 +229,10 @@ impl Tx<'_> {
 
     fn settings(&self) -> Settings {
         self.state.settings()
+    }
+
+    fn is_level_3(&self) -> bool {
+        self.state.meta.feature_level >= crate::version::LEVEL_3
     }
 
     /// The real time of this command, for records of what happened.
@@ -247,13 +256,16 @@ impl Tx<'_> {
         let id = credential.id.clone();
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.update(&credential);
-        self.state.credentials.insert(id, Arc::new(credential));
+        let credential = Arc::new(credential);
+        let was = self.state.credentials.insert(id, Arc::clone(&credential));
+        self.state.spent.update(was.as_deref(), Some(&credential));
     }
 
     fn remove_credential(&mut self, id: &CredentialId) {
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.remove(id);
-        self.state.credentials.remove(id);
+        let was = self.state.credentials.remove(id);
+        self.state.spent.update(was.as_deref(), None);
     }
 
     /// Records that this command removes secrets, so the logs must be purged up to here.

@@ -52,7 +52,7 @@ impl Tx<'_> {
         }
         // Test a new configuration with an immediate mint, unless the operator has confirmed the current value by
         // giving its expiry.
-        let (due_at, due_reason) = match (&credential.value, expires_at) {
+        let due = match (&credential.value, expires_at) {
             (Some(_), Some(Some(end))) => {
                 let left = millis(end.since(self.date()));
                 let after = refresh::due_after_ms(config, id, credential.generation, left);
@@ -60,32 +60,9 @@ impl Tx<'_> {
             }
             _ => (self.stamp.at, Reason::First),
         };
-        let epoch = AuthorizationEpoch(self.stamp.position.0);
-        // The limit for requests of sandboxes continues after a reconfiguration.
-        let refresh = credential.refresh.as_ref();
-        let early_from = refresh.map_or(UnixMs(0), |r| r.early_from);
-        let last_mint_at = credential.refresh.as_ref().and_then(|r| r.last_mint_at);
-        credential.refresh = Some(Refresh {
-            config: config.clone().interned(),
-            material: material.clone().into(),
-            epoch,
-            due_at,
-            early_from,
-            due_reason,
-            failures: 0,
-            health: Health {
-                verdict: Verdict::Pending,
-                cause: String::new(),
-                remedy: String::new(),
-                since: self.stamp.at,
-                is_final: false,
-            },
-            last_mint_at,
-            lost: None,
-            learned_expiries: BTreeMap::new(),
-            pending_revocation: None,
-            unrecorded: credential.refresh.as_ref().map_or(0, |r| r.unrecorded),
-        });
+        let refresh = self.new_refresh(command, credential.refresh.as_ref(), due);
+        let epoch = refresh.epoch;
+        credential.refresh = Some(refresh);
         let mut distinct = BTreeSet::from([&id.key]);
         if let Some(key) = config.outputs.values().find(|key| !distinct.insert(key)) {
             return Err(Refusal::OutputOf {
@@ -105,6 +82,39 @@ impl Tx<'_> {
         provider.version += 1;
         self.put_provider(provider);
         Ok(Done::Configured(epoch))
+    }
+
+    /// The refresh that a command configures, in place of `old`.
+    pub(super) fn new_refresh(
+        &self,
+        command: &ConfigureRefresh,
+        old: Option<&Refresh>,
+        (due_at, due_reason): (UnixMs, Reason),
+    ) -> Refresh {
+        Refresh {
+            config: command.config.clone().interned(),
+            material: command.material.clone().into(),
+            epoch: AuthorizationEpoch(self.stamp.position.0),
+            due_at,
+            // The limit for requests of sandboxes continues after a reconfiguration.
+            early_from: old.map_or(UnixMs(0), |r| r.early_from),
+            due_reason,
+            failures: 0,
+            health: Health {
+                verdict: Verdict::Pending,
+                cause: String::new(),
+                remedy: String::new(),
+                since: self.stamp.at,
+                is_final: false,
+            },
+            last_mint_at: old.and_then(|r| r.last_mint_at),
+            lost: None,
+            learned_expiries: BTreeMap::new(),
+            pending_revocation: None,
+            unrecorded: old.map_or(0, |r| r.unrecorded),
+            spent: old.and_then(|r| Some(r.spent.as_ref()?.inherited())),
+            changes: None,
+        }
     }
 
     /// Replaces secret material, and keeps the rest.
@@ -199,7 +209,7 @@ impl Tx<'_> {
 }
 
 /// Makes the next mint due, also if the refresh had stopped.
-fn make_due(refresh: &mut Refresh, at: UnixMs) {
+pub(super) fn make_due(refresh: &mut Refresh, at: UnixMs) {
     refresh.due_at = at;
     refresh.due_reason = Reason::Rotate;
     if refresh.health.is_final {

@@ -9,7 +9,8 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Tx;
-use crate::credential::{Credential, Doubt, Health, Phase, Settled, TicketEnd, Verdict};
+use crate::change::RESTORED;
+use crate::credential::{Credential, Doubt, Health, Phase, Prospect, Settled, TicketEnd, Verdict};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
 use crate::state::{Replica, State};
 use crate::strategy::ReplayPolicy;
@@ -72,6 +73,7 @@ impl Tx<'_> {
         let id = restart.survivor.unwrap_or(ReplicaId(meta.next_replica));
         meta.next_replica = meta.next_replica.max(id.0 + 1);
         meta.voters.clear();
+        meta.draining.clear();
         let replica = Replica {
             id,
             installation: restart.installation,
@@ -91,7 +93,15 @@ impl Tx<'_> {
     ) -> Option<CredentialId> {
         let mut credential = credential.clone();
         let at = self.stamp.at;
-        let open = credential.open_ticket().cloned();
+        let open = match credential.is_on_trial() {
+            true => credential.doubt().map(|doubt| doubt.ticket.clone()),
+            false => credential.open_ticket().cloned(),
+        };
+        if let Some(refresh) = &mut credential.refresh {
+            // The old cluster may have used the token of a trial, too.
+            let cause = "the cluster was restored before it had minted".to_owned();
+            self.reject_trial(refresh, cause);
+        }
         credential.phase = Phase::Idle;
         if let Some(ticket) = open {
             if Some(ticket.owner) == survivor {
@@ -100,6 +110,7 @@ impl Tx<'_> {
                     ticket,
                     since: at,
                     until: at,
+                    prospect: Prospect::Unknown,
                 }));
             } else {
                 credential.settled = Some(Settled {
@@ -116,9 +127,7 @@ impl Tx<'_> {
         let stopped = may_be_spent.map(|refresh| {
             refresh.health = Health {
                 verdict: Verdict::NeedsReauthorization,
-                cause: "the cluster was restored from a saved state, and this single-use refresh \
-                        token may have been used since"
-                    .to_owned(),
+                cause: RESTORED.to_owned(),
                 remedy:
                     "authorize again, and configure the refresh; if nothing has refreshed this \
                          credential since, `evermint provider refresh rotate` uses the token"

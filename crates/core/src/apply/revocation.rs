@@ -262,6 +262,8 @@ impl Tx<'_> {
         let token = token.and_then(|v| v.outputs.get(&credential.id.key));
         let (awaits, due_at) = match &credential.phase {
             Phase::Idle => (None, now),
+            // The result of a trial belongs to another grant.
+            Phase::Ticketed(_) if credential.is_on_trial() => (None, now),
             // The request may still be running; its result arrives before the ticket expires.
             Phase::Ticketed(ticket) => {
                 let ttl = Duration::from_millis(ticket.ttl_ms);

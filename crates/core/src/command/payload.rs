@@ -22,6 +22,7 @@ use crate::renewal::Renewal;
 use crate::revocation::RevocationId;
 use crate::secret::{DataKeyId, Sealed, WrappedKey};
 use crate::settings::Settings;
+use crate::spent::Fingerprint;
 use crate::time::UnixMs;
 
 /// The first command of a cluster.
@@ -133,6 +134,44 @@ pub struct ReplaceMaterial {
     pub material: BTreeMap<String, Sealed>,
     /// The expiries of all material.
     pub material_ends: BTreeMap<String, UnixMs>,
+}
+
+/// Configures a refresh. If the credential has a working grant, the new refresh is a [trial](crate::change::Trial).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplaceGrant {
+    pub configure: ConfigureRefresh,
+    /// The revision of the credential's refresh; `None` if it has none.
+    pub based_on: Option<Position>,
+    /// The refresh token in the material. Refused if the credential has spent it.
+    pub token: Option<Fingerprint>,
+    /// Whether that is the token of the current refresh. Refused then while a mint may be using it.
+    pub is_stored_token: bool,
+}
+
+/// Changes a refresh, and keeps its refresh token, its strategy, its token endpoint and its outputs. A change of the
+/// request makes the next mint due, is refused during a mint, and is [undone](crate::change::Undo) if the issuer
+/// refuses it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AmendRefresh {
+    pub credential: CredentialId,
+    /// The revision of the refresh.
+    pub based_on: Position,
+    pub config: RefreshConfig,
+    /// Secret material to add or replace.
+    pub material: BTreeMap<String, Sealed>,
+    /// The names of secret material to delete.
+    pub removed: BTreeSet<String>,
+    /// The expiry of the current value, if the operator gave one.
+    pub expires_at: Option<ValueEnd>,
+    /// Makes the next mint due if the last one failed.
+    pub retries: bool,
+}
+
+/// A replica gets no tickets for this time, so that it can finish its mints before its removal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainReplica {
+    pub replica: ReplicaId,
+    pub for_ms: u64,
 }
 
 /// Makes the next mint due immediately.

@@ -13,7 +13,7 @@ use evermint_core::apply::apply;
 use evermint_core::client::{ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret};
 use evermint_core::command::{
     AbandonTicket, AssignShards, Bootstrap, Command, CommitMint, ConfigureRefresh, CreateClient,
-    CreateProvider, ExpireTicket, FailMint, GrantTicket, Outcome, Proposal,
+    CreateProvider, ExpireTicket, FailMint, GrantTicket, Outcome, Proposal, RaiseFeatureLevel,
 };
 use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::id::*;
@@ -25,6 +25,7 @@ use evermint_core::settings::Settings;
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::UnixMs;
+use evermint_core::version::LEVEL_3;
 
 pub const START: UnixMs = UnixMs(1_000_000);
 pub const SESSION: SessionId = SessionId(77);
@@ -163,6 +164,15 @@ impl World {
         world
     }
 
+    /// As [`new`](Self::new), in a cluster whose replicas all know feature level 3.
+    pub fn at_level_3(replay: ReplayPolicy) -> Self {
+        let mut world = Self::new(replay);
+        world.done(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: LEVEL_3,
+        }));
+        world
+    }
+
     pub fn configure(&mut self, strategy: Strategy, replay: ReplayPolicy) {
         self.done(Command::ConfigureRefresh(ConfigureRefresh {
             credential: token(),
@@ -222,9 +232,8 @@ impl World {
             owner: assignment.replica,
             session: assignment.session,
             shard_epoch: assignment.epoch,
-            epoch: credential
-                .refresh
-                .as_ref()
+            epoch: (credential.next_mint().map(|(refresh, ..)| refresh))
+                .or(credential.refresh.as_ref())
                 .map_or(AuthorizationEpoch(0), |r| r.epoch),
             expected_generation: credential.generation,
             expected_attempt: credential.attempt,
@@ -259,6 +268,7 @@ impl World {
                 lifetime_ms: Some(3_600_000),
                 new_material: BTreeMap::from([("refresh_token".to_owned(), sealed(value))]),
                 material_lifetimes_ms: BTreeMap::new(),
+                spent: None,
             },
         })
     }

@@ -8,14 +8,19 @@ use clap::{Args, Subcommand};
 use evermint_proto::v1;
 use serde_json::json;
 
+use super::mint_outcome::ProgressLine;
 use super::recovery::{self, BackupArgs, InitArgs, RecoverArgs, RestoreArgs};
 use super::{ReadArgs, settings, voters};
 use crate::cli::ClientContext;
 use crate::duration::Time;
-use crate::exit::usage;
-use crate::gateways::ClientArgs;
+use crate::exit::{advice, usage};
+use crate::gateways::{AFTER_THE_MINT, ClientArgs};
+use crate::out::note;
 use crate::page::{Cell, Tone};
 use crate::view::token::IssuedToken;
+
+/// Each call of `remove` waits 15 seconds for mints. Together they outlast the longest ticket.
+const REMOVE_CALLS_MAX: u32 = 42;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
@@ -23,7 +28,7 @@ pub enum ClusterCommand {
     Init(InitArgs),
     /// Show members, leader, shard owners and log positions, as one replica reports them.
     Status(ClusterStatusArgs),
-    /// Remove a replica permanently: its id and its data directory cannot be used again.
+    /// Remove a replica permanently, after it has finished its mints: its id and its data directory cannot be used again.
     Remove(RemoveArgs),
     /// Create a token that lets one new replica join, for `serve --join-token-file`.
     JoinToken(JoinTokenArgs),
@@ -109,7 +114,20 @@ async fn remove(args: RemoveArgs, client: &ClientContext) -> Result<()> {
         confirm(&format!("Remove replica {replica} permanently?"))?;
     }
     let request = v1::RemoveReplicaRequest { replica };
-    let removed = client.gateways.write(request).await?.removed;
+    let mut calls = 1;
+    let removed = loop {
+        let mut line = ProgressLine::default();
+        line.show(&format!("draining replica {replica}"));
+        let answer = client.gateways.write(request).await;
+        drop(line);
+        match answer {
+            Err(error) if advice(&error) == Some(AFTER_THE_MINT) && calls < REMOVE_CALLS_MAX => {
+                note(&format!("waiting for the mints of replica {replica}"));
+                calls += 1;
+            }
+            answer => break answer?.removed,
+        }
+    };
     let text = match removed {
         true => Cell::from(format!(
             "replica {replica} removed; its id and its data directory cannot be used again"

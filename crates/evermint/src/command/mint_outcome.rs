@@ -16,6 +16,10 @@ use crate::page::span;
 /// Interval between checks of the status.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The note for a refresh token that the credential has or had.
+pub(super) const KNOWN_TOKEN: &str =
+    "this refresh token was given or used before, so the stored grant stays as it is";
+
 /// The outcome of a requested mint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]
@@ -24,6 +28,9 @@ pub(super) enum MintOutcome {
     Minted,
     /// The mint failed.
     Failed,
+    /// The mint of a change failed, and the refresh is as it was before.
+    #[strum(serialize = "failed")]
+    Rejected,
     /// Its outcome is unknown.
     InDoubt,
     /// The refresh was reconfigured or deleted first.
@@ -38,6 +45,7 @@ impl MintOutcome {
         match self {
             Self::Minted => format!("{what} minted"),
             Self::Failed => format!("{what} could not be minted"),
+            Self::Rejected => format!("{what} was not changed"),
             Self::InDoubt => format!("{what} is in doubt: the outcome of its mint is unknown"),
             Self::Voided => format!("{what} was reconfigured or deleted meanwhile"),
             Self::Due => format!("{what} is due; no outcome within {bound}"),
@@ -48,7 +56,7 @@ impl MintOutcome {
     pub(super) fn code(self) -> ExitCode {
         match self {
             Self::Minted => ExitCode::SUCCESS,
-            Self::Failed | Self::Voided => ExitCode::FAILURE,
+            Self::Failed | Self::Rejected | Self::Voided => ExitCode::FAILURE,
             Self::InDoubt | Self::Due => ExitCode::from(NO_OUTCOME),
         }
     }
@@ -68,7 +76,7 @@ impl MintOutcome {
             return None;
         }
         Some(match status.failures {
-            0 => Self::Minted,
+            0 if status.verdict() != v1::Verdict::NeedsReauthorization => Self::Minted,
             _ => Self::Failed,
         })
     }
@@ -93,6 +101,12 @@ pub(super) async fn wait_for_mint(
             let Some(status) = answer.refreshes.into_iter().next() else {
                 break MintOutcome::Voided;
             };
+            // A trial has the position of its request as its epoch.
+            let asked = [position, requested.authorization_epoch];
+            let mut rejected = status.rejected_change.iter();
+            if rejected.any(|change| asked.contains(&change.position)) {
+                return Ok((MintOutcome::Rejected, status));
+            }
             if let Some(end) = MintOutcome::of(&status, requested.authorization_epoch) {
                 return Ok((end, status));
             }

@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use evermint_core::profile::Profile;
 use evermint_proto::v1;
 
-use super::mint_outcome::{MintOutcome, ProgressLine, wait_for_mint};
+use super::mint_outcome::{KNOWN_TOKEN, MintOutcome, ProgressLine, wait_for_mint};
 use super::revocation::CleanupArgs;
 use super::{GetArgs, ListArgs, PAGE, all_pages, delete_all, dry_run, login, profile, refresh};
 use crate::cli::ClientContext;
@@ -352,6 +352,9 @@ pub(super) async fn change(
     client: &ClientContext,
 ) -> Result<ExitCode> {
     let answer = client.gateways.write(request).await?;
+    if answer.known_refresh_token {
+        note(KNOWN_TOKEN);
+    }
     let written = v1::GetProviderResponse {
         provider: answer.provider,
         position: answer.position,
@@ -379,7 +382,10 @@ async fn show_minted(
         // The leader has the token, also if another gateway answers.
         *provider = one(&name, true, client).await?.provider.unwrap_or_default();
     }
-    let done = format!("provider {name} {done}");
+    let done = match missed.iter().any(|(end, _)| *end == MintOutcome::Rejected) {
+        true => format!("provider {name} keeps the material that works"),
+        false => format!("provider {name} {done}"),
+    };
     client.out.report(&done, &written)?;
     let mut code = ExitCode::SUCCESS;
     for (end, status) in missed {

@@ -12,8 +12,8 @@ use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind;
 use serde_json::json;
 
-use super::mint_outcome::{MintOutcome, wait_for_mint};
-use super::provider;
+use super::mint_outcome::{KNOWN_TOKEN, MintOutcome, wait_for_mint};
+use super::provider::{self, WAIT};
 use super::revocation::{self, CleanupArgs};
 use super::{ListArgs, ReadArgs, delete_all, only_key};
 use crate::cli::ClientContext;
@@ -30,6 +30,7 @@ Examples:
   evermint provider refresh configure graph --credential-key MS_GRAPH_ACCESS_TOKEN \\
       --strategy oauth2-refresh-token --material tenant_id=contoso.example \\
       --material client_id=0oa1 --secret-material refresh_token=@refresh-token.txt
+  evermint provider refresh configure graph --credential-key MS_GRAPH_ACCESS_TOKEN --refresh-before 10m
   evermint provider refresh configure crm --credential-key CRM_TOKEN \\
       --strategy oauth2-client-credentials --token-url https://idp.example/oauth2/token \\
       --scope crm.read --material client_id=0oa2 --secret-material client_secret=env:CRM_SECRET
@@ -44,7 +45,7 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum RefreshCommand {
-    /// Configure how a credential is refreshed, or replace the configuration.
+    /// Configure how a credential is refreshed, or change settings and keep the material.
     #[command(visible_alias = "config", after_help = CONFIGURE_EXAMPLES)]
     Configure(Box<ConfigureArgs>),
     /// Show the status of refreshes: verdict, generation, expiry, next mint, owner.
@@ -125,7 +126,8 @@ pub struct ConfigureArgs {
     /// Maximum token lifetime.
     #[arg(long, value_name = "TIME")]
     max_lifetime: Option<Time>,
-    /// Wait for the first mint; the exit codes are those of `rotate`.
+    /// Wait for the first mint; the exit codes are those of `rotate`. The replacement of a working grant
+    /// always waits.
     #[arg(
         long,
         value_name = "TIME",
@@ -325,13 +327,19 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
     let wait = args.wait;
     let request = args.request(&client.workspace)?;
     let answer = client.gateways.write(request).await?;
+    if answer.known_refresh_token {
+        note(KNOWN_TOKEN);
+    }
     let view = RefreshView::new(answer.status, answer.position);
-    // If an operator gives the expiry of the current value, no mint is due now.
-    let is_vouched = view.refresh.wanted() == v1::Reason::Due;
-    let next = match wait {
-        _ if is_vouched => "",
-        Some(wait) => return await_mint(client, view, wait, false).await,
-        None => "; its first mint is due",
+    // A new grant, or a new request for the stored one, is given up if it does not mint.
+    let is_tested = view.refresh.on_trial || view.refresh.wanted() == v1::Reason::Rotate;
+    let wait = wait.or(is_tested.then_some(WAIT));
+    let next = match (view.refresh.wanted(), wait) {
+        // Only times have changed, or the operator gave the expiry of the current value.
+        (v1::Reason::Due, _) => "",
+        (_, Some(wait)) => return await_mint(client, view, wait, false).await,
+        (v1::Reason::First, None) => "; its first mint is due",
+        (_, None) => "",
     };
     let done = format!("refresh of {} configured{next}", view.name());
     client.out.report(&done, &view)?;

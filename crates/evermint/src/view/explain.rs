@@ -70,7 +70,7 @@ impl Explanation {
                 WaitsFor::Quorum
             }
             () if refresh.owner.is_none() => WaitsFor::Owner,
-            () if refresh.doubt.is_some() => WaitsFor::LostReplica,
+            () if refresh.doubt.as_ref().is_some_and(|d| !d.answer_lost) => WaitsFor::LostReplica,
             () if due <= Some(cluster.server_time_ms) => WaitsFor::Ticket,
             () => WaitsFor::DueTime,
         };
@@ -140,7 +140,10 @@ impl Explanation {
         let refresh = &self.refresh;
         let mut next = Vec::new();
         if let Some(doubt) = &refresh.doubt {
-            let retry = "the old refresh token is tried again, unless the replica returned";
+            let retry = match doubt.answer_lost {
+                true => "the old refresh token is tried again",
+                false => "the old refresh token is tried again, unless the replica returned",
+            };
             next.push((doubt.until_ms, retry.to_owned()));
         } else if let Some(due) = refresh.due_at_ms {
             let reason = name(refresh.due_reason());
@@ -351,9 +354,20 @@ mod tests {
             ticket: Some(ticket()),
             since_ms: NOW,
             until_ms: NOW + 120_000,
+            answer_lost: false,
         };
         for (status, expected) in [
             (status(), WaitsFor::DueTime),
+            (
+                v1::RefreshStatus {
+                    doubt: Some(v1::Doubt {
+                        answer_lost: true,
+                        ..doubt.clone()
+                    }),
+                    ..status()
+                },
+                WaitsFor::DueTime,
+            ),
             (
                 v1::RefreshStatus {
                     due_at_ms: Some(NOW),

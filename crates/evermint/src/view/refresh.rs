@@ -66,12 +66,9 @@ impl Render for v1::RefreshStatus {
             ("credential", self.credential_key.as_str().into()),
             ("verdict", verdict_cell(&name(self.verdict()))),
             ("since", page.when(self.since_ms).into()),
-            ("strategy", self.strategy.as_str().into()),
-            ("token endpoint", text_cell(&self.token_url)),
-            ("revocation endpoint", text_cell(&self.revoke_url)),
-            ("scopes", text_cell(&self.scopes.join(" "))),
-            ("replay policy", replay_policy(self.replay).into()),
-            ("material", text_cell(&self.material.join(", "))),
+        ];
+        fields.extend(settings(self, page));
+        fields.extend([
             ("generation", self.generation.into()),
             ("issued", page.when_any(self.issued_at_ms)),
             ("expires", expires(self, page)),
@@ -79,14 +76,7 @@ impl Render for v1::RefreshStatus {
             ("last mint", page.when_any(self.last_mint_at_ms)),
             ("failures", u64::from(self.failures).into()),
             ("owner", self.owner.as_ref().map(|o| o.replica).into()),
-        ];
-        for (output, key) in &self.outputs {
-            fields.push(("output", format!("{output} as {key}").into()));
-        }
-        for (name, at) in &self.material_expires_at_ms {
-            let expiry = format!("{name} {}", page.when(*at));
-            fields.push(("material expires", expiry.into()));
-        }
+        ]);
         if let Some(ticket) = self.doubt.as_ref().and_then(|doubt| doubt.ticket.as_ref()) {
             let ticket = format!("ticket {} on replica {}", ticket.id, ticket.replica);
             fields.push(("in doubt", ticket.into()));
@@ -94,6 +84,35 @@ impl Render for v1::RefreshStatus {
         page.fields(&fields);
         notes(self, page);
     }
+}
+
+fn settings(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell)> {
+    let mut fields = vec![
+        ("strategy", refresh.strategy.as_str().into()),
+        ("token endpoint", text_cell(&refresh.token_url)),
+        ("revocation endpoint", text_cell(&refresh.revoke_url)),
+        ("scopes", text_cell(&refresh.scopes.join(" "))),
+        ("replay policy", replay_policy(refresh.replay).into()),
+        ("refresh before", time(refresh.refresh_before_ms)),
+        ("not before", time(refresh.not_before_ms)),
+        ("max lifetime", time(refresh.max_lifetime_ms)),
+        ("material", text_cell(&refresh.material.join(", "))),
+    ];
+    for (name, value) in &refresh.public_material {
+        fields.push(("public material", format!("{name}={value}").into()));
+    }
+    for (output, key) in &refresh.outputs {
+        fields.push(("output", format!("{output} as {key}").into()));
+    }
+    for (name, at) in &refresh.material_expires_at_ms {
+        let expiry = format!("{name} {}", page.when(*at));
+        fields.push(("material expires", expiry.into()));
+    }
+    fields
+}
+
+fn time(ms: Option<u64>) -> Cell {
+    ms.map_or_else(Cell::none, |ms| span(ms).into())
 }
 
 fn replay_policy(policy: Option<v1::ReplayPolicy>) -> String {
@@ -116,6 +135,16 @@ impl Render for v1::GetRefreshStatusResponse {
         );
         for refresh in &self.refreshes {
             notes(refresh, page);
+        }
+        // One provider has few refreshes, so there is room for their settings.
+        let providers = self.refreshes.iter().map(|refresh| &refresh.provider);
+        if providers.clone().min() == providers.max() {
+            for refresh in &self.refreshes {
+                page.line("");
+                let mut fields = vec![("credential", refresh.credential_key.as_str().into())];
+                fields.extend(settings(refresh, page));
+                page.fields(&fields);
+            }
         }
     }
 }
@@ -215,8 +244,14 @@ mod tests {
             }),
             ..status()
         };
+        let text = shown(&many(vec![status(), failed]));
+        let (table, settings) = text.split_once("\n\n").unwrap();
+        assert!(
+            settings.contains("replay policy        grace=30s"),
+            "{text}"
+        );
         assert_eq!(
-            shown(&many(vec![status(), failed])),
+            format!("{table}\n"),
             "PROVIDER  CREDENTIAL  VERDICT                GEN  EXPIRES    NEXT MINT  OWNER\n\
              idp       TOKEN       fresh                  7    in 41 min  in 26 min  2\n\
              idp       OLD         needs-reauthorization  7    5 s ago    -          2\n\

@@ -41,6 +41,10 @@ impl RefreshPolicy for Policy {
         refresher(strategy).schema().field(material).is_some()
     }
 
+    fn endpoints(&self, config: &RefreshConfig, secrets: &BTreeMap<String, Secret>) -> Vec<String> {
+        self.0.endpoints(config, secrets)
+    }
+
     fn check(
         &self,
         workspace: Option<&Workspace>,
@@ -119,6 +123,7 @@ impl ClusterControl for Control {
 fn refused(error: Error) -> ControlError {
     match error {
         Error::Propose(error) => ControlError::Propose(error),
+        error @ Error::StillMints { .. } => ControlError::Minting(error.to_string()),
         error => ControlError::Refused(error.to_string()),
     }
 }

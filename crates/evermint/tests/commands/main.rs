@@ -14,6 +14,7 @@ mod expiry;
 mod files;
 mod found;
 mod getting_started;
+mod grants;
 mod identity;
 mod logs;
 mod model_apis;

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use evermint_core::command::Command;
+use evermint_core::command::{Command, ConfigureRefresh};
 use evermint_core::id::Workspace;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
@@ -22,6 +22,12 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
         let count = || of(state, workspace).map(|p| p.credentials.len()).sum();
         room("credentials", new, bounds.credentials, all, count)
     };
+    let refresh_fits = |c: &ConfigureRefresh| match state.providers.get(&c.credential.provider) {
+        Some(provider) if !provider.credentials.contains(&c.credential.key) => {
+            credentials_fit(&provider.workspace, 1)
+        }
+        Some(_) | None => Ok(()),
+    };
     match command {
         Command::CreateProvider(c) => {
             let all = state.providers.len();
@@ -37,12 +43,8 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
             let new = set.filter(|(key, _)| !provider.credentials.contains(key));
             credentials_fit(&provider.workspace, new.count())
         }
-        Command::ConfigureRefresh(c) => match state.providers.get(&c.credential.provider) {
-            Some(provider) if !provider.credentials.contains(&c.credential.key) => {
-                credentials_fit(&provider.workspace, 1)
-            }
-            Some(_) | None => Ok(()),
-        },
+        Command::ConfigureRefresh(c) => refresh_fits(c),
+        Command::ReplaceGrant(c) => refresh_fits(&c.configure),
         Command::SetRoute(c) => {
             let all = &state.routes;
             let is_new = !all.contains_key(&(c.workspace.clone(), c.name.clone()));

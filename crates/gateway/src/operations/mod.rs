@@ -9,6 +9,7 @@ pub(crate) mod bundles;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod dry_run;
+mod grants;
 mod key_material;
 pub(crate) mod keys;
 pub(crate) mod live_tokens;

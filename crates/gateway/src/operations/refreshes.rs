@@ -9,7 +9,7 @@ use evermint_core::command::{
 };
 use evermint_core::credential::{Credential, Reason, TicketEnd};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Position, TicketId, Workspace};
-use evermint_core::profile::refresh::{Plan, RefreshRequest};
+use evermint_core::profile::refresh::Plan;
 use evermint_core::provider::Provider;
 use evermint_core::record::Key;
 use evermint_core::revocation::Revocation;
@@ -24,7 +24,6 @@ use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
-use crate::validate::RequestValidator;
 
 /// Longest wait for the outcome of a rotation.
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -56,23 +55,6 @@ pub(crate) struct CredentialName {
 }
 
 impl Operations {
-    pub(crate) async fn configure_refresh(
-        &self,
-        call: &Call,
-        workspace: &Workspace,
-        provider: &Name,
-        request: RefreshRequest,
-        validator: RequestValidator,
-    ) -> Result<Written<Option<Arc<Credential>>>, Error> {
-        let permit = call.require(Role::Maintainer, workspace)?;
-        let provider = self.find::<Provider>(workspace, provider).await?;
-        let (credential, mut plan) = self.check_refresh(call, validator, &provider, request)?;
-        self.finish_login(&credential, &mut plan).await?;
-        let command = self.configure_command(&credential, plan)?;
-        let written = self.propose(&permit, command).await?;
-        Ok(written.map(|_, state| state.credentials.get(&credential).cloned()))
-    }
-
     /// The command that stores a refresh configuration.
     pub(super) fn configure_command(
         &self,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{
-    Command, CreateProvider, NewRefresh, ReplaceMaterial, StaticValue, UpdateProvider,
+    Command, CreateProvider, Kind, NewRefresh, Refusal, ReplaceMaterial, StaticValue,
+    UpdateProvider,
 };
 use evermint_core::credential::Credential;
 use evermint_core::id::{
@@ -18,6 +19,7 @@ use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::provider::Provider;
 use evermint_core::secret::{Sealed, Secret};
+use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
 use evermint_core::time::UnixMs;
 use evermint_seal::Context;
@@ -25,6 +27,7 @@ use tokio::time::Instant;
 use uuid::Uuid;
 
 use super::dry_run::DryRunDeadline;
+use super::grants::{Draft, keeps_grants};
 use super::long_lived::{LongLived, public_text};
 use super::material::{Sorted, is_material};
 use super::{Operations, Written};
@@ -36,9 +39,6 @@ use crate::validate::{RequestValidator, entry};
 
 /// Longest wait for the issuer. After it the provider is created without the issuer's answer.
 const CHECK: Duration = Duration::from_secs(10);
-
-/// The material that a mint can replace.
-const REFRESH_TOKEN: &str = "refresh_token";
 
 pub(crate) struct NewProvider {
     pub(crate) name: Name,
@@ -94,6 +94,16 @@ pub(crate) struct Registered {
     pub(crate) provider: Option<Arc<Provider>>,
     /// The credentials whose mint is due by this change.
     pub(crate) refreshed: Vec<Arc<Credential>>,
+    /// Whether the change had a refresh token that its credential knew, so that the grant stays.
+    pub(crate) is_token_known: bool,
+}
+
+/// How an update changes a refresh.
+enum RefreshChange {
+    /// By the rules that keep a working grant.
+    Draft(Box<Draft>),
+    /// By this command, below feature level 3.
+    Command(Box<Command>),
 }
 
 impl Operations {
@@ -148,6 +158,14 @@ impl Operations {
         if let Some(request) = sorted.refresh {
             let (credential, mut plan) =
                 self.check_refresh(call, RequestValidator::default(), &provider, request)?;
+            if plan.config.strategy.has_lasting_grant() {
+                // The refresh token may belong to a provider that exists, so it is not sent before this is known.
+                let (state, workspace) = (self.replica.read(true).await?, &provider.workspace);
+                if state.provider_named(workspace, &provider.name).is_some() {
+                    return Err(Refusal::AlreadyExists(Kind::Provider).into());
+                }
+                self.refuse_spent_elsewhere(&state, workspace, &credential, &plan)?;
+            }
             if !new.options.skip_check {
                 self.ask_issuer(&credential, &plan).await?;
             }
@@ -177,6 +195,7 @@ impl Operations {
                     .cloned()
                     .collect(),
                 provider,
+                is_token_known: false,
             }
         }))
     }
@@ -257,26 +276,38 @@ impl Operations {
             }
             let (credential, mut plan) =
                 self.check_refresh(call, RequestValidator::default(), &merged, request)?;
-            let command = if login.is_some() {
+            let change = if keeps_grants(&state) {
+                let mut draft = Draft {
+                    credential: credential.clone(),
+                    plan,
+                    base: refreshed.cloned(),
+                    keeps_token: login.is_some(),
+                };
+                if self.has_new_token(workspace, &draft).await? && !changes.options.skip_check {
+                    self.ask_issuer(&credential, &draft.plan).await?;
+                }
+                self.finish_login(&credential, &mut draft.plan).await?;
+                RefreshChange::Draft(Box::new(draft))
+            } else if login.is_some() {
                 // Only new values are written: a mint can have replaced the others.
                 let current = current.unwrap_or_default();
                 plan.secrets.remove(REFRESH_TOKEN);
                 plan.secrets.retain(|name, secret| {
                     current.get(name).map(Secret::expose) != Some(secret.expose())
                 });
-                Command::ReplaceMaterial(ReplaceMaterial {
+                RefreshChange::Command(Box::new(Command::ReplaceMaterial(ReplaceMaterial {
                     material: self.seal_material(&credential, &plan.secrets)?,
                     material_ends: plan.config.material_ends,
                     credential: credential.clone(),
-                })
+                })))
             } else {
                 if !changes.options.skip_check {
                     self.ask_issuer(&credential, &plan).await?;
                 }
                 self.finish_login(&credential, &mut plan).await?;
-                self.configure_command(&credential, plan)?
+                RefreshChange::Command(Box::new(self.configure_command(&credential, plan)?))
             };
-            refresh = Some((credential, command));
+            refresh = Some((credential, change));
         }
         let deleted = changes.delete_credentials.into_iter();
         let mut credentials: BTreeMap<_, _> = deleted.map(|key| (key, None)).collect();
@@ -291,17 +322,26 @@ impl Operations {
             credentials,
             expires_at,
         });
-        let (refreshed, command) = refresh.unzip();
-        let written = match command {
-            None => self.propose(&permit, update).await?,
-            Some(command) => {
+        let (refreshed, change) = refresh.unzip();
+        let written = match change {
+            None => self.propose(&permit, update).await?.map(|_, _| false),
+            Some(change) => {
                 if is_more || changes.expected_version.is_some() {
                     self.propose(&permit, update).await?;
                 }
-                self.propose_between_mints(&permit, command).await?
+                match change {
+                    RefreshChange::Draft(draft) => {
+                        self.store_refresh(&permit, workspace, &draft).await?
+                    }
+                    RefreshChange::Command(command) => {
+                        let written = self.propose_between_mints(&permit, *command).await?;
+                        written.map(|_, _| false)
+                    }
+                }
             }
         };
-        Ok(written.map(|_, state| Registered {
+        Ok(written.map(|is_token_known, state| Registered {
+            is_token_known,
             provider: state.providers.get(&id).cloned(),
             refreshed: Vec::from_iter(refreshed.and_then(|id| state.credentials.get(&id).cloned())),
         }))
@@ -309,7 +349,7 @@ impl Operations {
 
     /// Returns the request that would configure the current refresh, without the refresh token: a running
     /// mint may replace it.
-    fn current_request(
+    pub(super) fn current_request(
         &self,
         profile: Option<&Profile>,
         credential: &Credential,

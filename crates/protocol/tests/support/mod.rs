@@ -68,6 +68,7 @@ pub fn minted(value: &str) -> SealedMint {
         lifetime_ms: Some(3_600_000),
         new_material: BTreeMap::from([("refresh_token".to_owned(), sealed(value))]),
         material_lifetimes_ms: BTreeMap::new(),
+        spent: None,
     }
 }
 

@@ -298,7 +298,9 @@ impl Nemesis for ChangeSecret {
         });
         let mut operator = Operator::new(world, "keeper of secrets");
         let mut tries = 0;
-        while !load::configure(&mut operator, credential).await {
+        while !(load::configure(&mut operator, credential).await
+            && is_adopted(world, credential).await)
+        {
             tries += 1;
             if tries > TRIES_MAX {
                 return Err(Missed(format!("{name}: no new secret could be configured")));
@@ -311,6 +313,20 @@ impl Nemesis for ChangeSecret {
             Injected::No
         })
     }
+}
+
+/// Waits for the end of a new grant's trial, which other faults can make fail. Returns whether the grant stays.
+async fn is_adopted(world: &World, credential: &Credential) -> bool {
+    let ended = async {
+        loop {
+            sleep(Duration::from_millis(500)).await;
+            let status = world.refresh_status(credential).await;
+            if let Some(status) = status.filter(|status| !status.on_trial) {
+                return status.rejected_change.is_none();
+            }
+        }
+    };
+    timeout(BITES, ended).await.unwrap_or(false)
 }
 
 async fn one_answer(

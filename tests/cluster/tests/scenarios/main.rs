@@ -17,6 +17,7 @@ mod paused_owner;
 mod planted;
 mod procedures;
 mod race;
+mod removal;
 mod resize;
 mod rolling_restart;
 mod secrets;

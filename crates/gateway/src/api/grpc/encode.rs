@@ -14,6 +14,8 @@ use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
+
+use super::encode_change;
 use evermint_protocol::voters::VoterHealth;
 
 use super::clients::encode_identity;
@@ -141,6 +143,9 @@ pub(crate) fn refresh(
     credential: &Credential,
     now: UnixMs,
 ) -> Option<v1::RefreshStatus> {
+    if let Some(trial) = credential.trial() {
+        return refresh(state, &credential.with_trial(trial), now).map(encode_change::on_trial);
+    }
     let refresh = credential.refresh.as_ref()?;
     let config = &refresh.config;
     let value = credential.value.as_ref();
@@ -169,7 +174,7 @@ pub(crate) fn refresh(
     if needs_login && config.strategy == Strategy::OAuth2RefreshToken {
         remedy.push_str(&format!(" (evermint provider login {provider})"));
     }
-    Some(v1::RefreshStatus {
+    let status = v1::RefreshStatus {
         provider,
         credential_key: credential.id.key.to_string(),
         verdict: verdict(current).into(),
@@ -219,7 +224,13 @@ pub(crate) fn refresh(
             .collect(),
         wanted: reason(refresh.due_reason).into(),
         login_expires_at_ms: login_expires_at.map(|end| end.0),
-    })
+        refresh_before_ms: config.refresh_before_ms,
+        not_before_ms: config.not_before_ms,
+        max_lifetime_ms: config.max_lifetime_ms,
+        on_trial: false,
+        rejected_change: None,
+    };
+    Some(encode_change::complete(state, credential, refresh, status))
 }
 
 pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocation {
@@ -290,6 +301,7 @@ fn doubt(state: &State, doubt: &Doubt) -> v1::Doubt {
         ticket: Some(ticket(state, &doubt.ticket)),
         since_ms: state.date(doubt.since).0,
         until_ms: state.date(doubt.until).0,
+        answer_lost: encode_change::is_answer_lost(state, doubt),
     }
 }
 

@@ -6,6 +6,7 @@ mod bundles;
 mod clients;
 mod cluster;
 pub(crate) mod encode;
+mod encode_change;
 mod inference;
 mod keys;
 mod page;

@@ -122,6 +122,7 @@ impl Providers for Services {
         let written = written.await?;
         let (provider, refreshes) = self.registered(&written);
         Ok(Response::new(v1::UpdateProviderResponse {
+            known_refresh_token: written.result.is_token_known,
             provider,
             position: written.position.0,
             refreshes,

@@ -48,11 +48,12 @@ impl Refreshes for Services {
             .operations
             .configure_refresh(&call, &workspace, &provider, refresh, fields);
         let written = written.await?;
-        let credential = written.result.as_ref();
+        let (credential, known_refresh_token) = (written.result.0.as_ref(), written.result.1);
         let now = self.operations.replica.now();
         Ok(Response::new(v1::ConfigureRefreshResponse {
             status: credential.and_then(|c| encode::refresh(&written.state, c, now)),
             position: written.position.0,
+            known_refresh_token,
         }))
     }
 

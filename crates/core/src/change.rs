@@ -1,0 +1,192 @@
+//! Changes of a refresh that could destroy its grant (guarantee G13). Nobody can read a refresh token back, so
+//! what works stays stored until its replacement has minted.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::credential::{
+    Credential, Doubt, Health, Phase, Reason, Refresh, RefreshConfig, Verdict,
+};
+use crate::id::{Attempt, AuthorizationEpoch, Position, TicketId};
+use crate::secret::Sealed;
+use crate::small_map::SmallMap;
+use crate::spent::Fingerprint;
+use crate::time::UnixMs;
+
+/// Maximum number of failed mints of a trial.
+pub const TRIES_MAX: u32 = 3;
+
+/// The cause in the status of a refresh that a restore has stopped.
+pub(crate) const RESTORED: &str = "the cluster was restored from a saved state, and this single-use refresh token may have been used since";
+
+/// The changes of a refresh since its configuration.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Changes {
+    /// The position of the newest one.
+    pub position: Position,
+    /// Another grant, which replaces this one when it has minted.
+    pub trial: Option<Box<Trial>>,
+    /// What minted before the client or the request was changed.
+    pub undo: Option<Box<Undo>>,
+    /// The newest change, if it was given up.
+    pub rejected: Option<Box<Rejected>>,
+}
+
+/// A refresh that has not minted yet. Its mints alternate with those of the working one.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Trial {
+    /// The replacement, with an epoch of its own.
+    pub refresh: Refresh,
+    /// Its refresh token, if it has one.
+    pub token: Option<Fingerprint>,
+    /// The doubt of the working grant, while the trial has the ticket.
+    pub doubt: Option<Doubt>,
+}
+
+/// The state to which a refresh returns if the issuer refuses a changed request.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    /// The position of the change.
+    pub asked: Position,
+    /// The newest ticket before the change.
+    pub attempt: Attempt,
+    /// The configuration.
+    pub config: RefreshConfig,
+    /// The secret material, without the refresh token.
+    pub material: SmallMap<String, Sealed>,
+    /// The time and the reason of the next mint.
+    pub due: (UnixMs, Reason),
+    /// The status.
+    pub health: Health,
+}
+
+/// A change that did not mint.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejected {
+    /// The position of the change.
+    pub asked: Position,
+    /// When it was given up.
+    pub at: UnixMs,
+    /// The failure of its last mint. Contains no secret.
+    pub cause: String,
+}
+
+impl RefreshConfig {
+    /// This configuration with the settings of `other` that do not appear in a request to the issuer.
+    #[must_use]
+    pub fn with_timing_of(&self, other: &Self) -> Self {
+        Self {
+            revoke_url: other.revoke_url.clone(),
+            material_ends: other.material_ends.clone(),
+            replay: other.replay,
+            refresh_before_ms: other.refresh_before_ms,
+            not_before_ms: other.not_before_ms,
+            max_lifetime_ms: other.max_lifetime_ms,
+            ..self.clone()
+        }
+    }
+}
+
+impl Refresh {
+    /// The position of the newest change. A command that was prepared for another one is refused.
+    pub fn revision(&self) -> Position {
+        let changes = self.changes.as_ref();
+        changes.map_or(Position(self.epoch.0), |changes| changes.position)
+    }
+
+    /// The grant that is being tried as its replacement.
+    pub fn trial(&self) -> Option<&Trial> {
+        self.changes.as_ref()?.trial.as_deref()
+    }
+
+    /// The newest change, if it was given up.
+    pub fn rejected(&self) -> Option<&Rejected> {
+        self.changes.as_ref()?.rejected.as_deref()
+    }
+
+    /// Whether the issuer has replaced this refresh token.
+    pub fn has_spent(&self, token: Fingerprint) -> bool {
+        self.spent.as_ref().is_some_and(|s| s.contains(token))
+    }
+
+    /// Whether a restore has stopped it. Only an operator's rotation sends its refresh token then.
+    pub(crate) fn is_restored(&self) -> bool {
+        self.health.is_final && self.health.cause == RESTORED
+    }
+
+    /// Its changes, for one more at `position`.
+    pub(crate) fn change_at(&mut self, position: Position) -> &mut Changes {
+        let changes = self.changes.get_or_insert_default();
+        changes.position = position;
+        changes
+    }
+}
+
+impl Credential {
+    /// The grant that is being tried as the replacement of its refresh.
+    pub fn trial(&self) -> Option<&Trial> {
+        self.refresh.as_ref()?.trial()
+    }
+
+    /// Whether the running mint is that of a trial.
+    pub fn is_on_trial(&self) -> bool {
+        let both = self.ticket().zip(self.trial());
+        both.is_some_and(|(ticket, trial)| ticket.epoch == trial.refresh.epoch)
+    }
+
+    /// Whether `ticket` is running, and is that of a trial.
+    pub(crate) fn is_trial_ticket(&self, ticket: TicketId) -> bool {
+        self.is_on_trial() && self.ticket().is_some_and(|t| t.id == ticket)
+    }
+
+    /// The doubt of its refresh, also while a trial has the ticket.
+    pub fn doubt(&self) -> Option<&Doubt> {
+        match &self.phase {
+            Phase::InDoubt(doubt) => Some(doubt),
+            Phase::Idle | Phase::Ticketed(_) => self.trial()?.doubt.as_ref(),
+        }
+    }
+
+    /// Its refresh or its trial, by epoch.
+    pub fn refresh_of(&self, epoch: AuthorizationEpoch) -> Option<&Refresh> {
+        let tried = self.trial().map(|trial| &trial.refresh);
+        self.refresh.iter().chain(tried).find(|r| r.epoch == epoch)
+    }
+
+    /// The credential as the mints of `epoch` see it: for a trial, with that refresh.
+    pub fn in_epoch(self: &Arc<Self>, epoch: AuthorizationEpoch) -> Arc<Self> {
+        match self.trial().filter(|trial| trial.refresh.epoch == epoch) {
+            Some(trial) => Arc::new(self.with_trial(trial)),
+            None => Arc::clone(self),
+        }
+    }
+
+    /// The credential with the refresh of its trial, which is not in doubt.
+    #[must_use]
+    pub fn with_trial(&self, trial: &Trial) -> Self {
+        Self {
+            refresh: Some(trial.refresh.clone()),
+            phase: match &self.phase {
+                Phase::InDoubt(_) => Phase::Idle,
+                phase => phase.clone(),
+            },
+            ..self.clone()
+        }
+    }
+
+    /// Whether its refresh may hold the only copy of a refresh token that the issuer accepts: it has minted or is
+    /// minting, and the issuer has not refused the grant.
+    pub fn has_working_grant(&self) -> bool {
+        let Some(refresh) = &self.refresh else {
+            return false;
+        };
+        let has_minted = self.value.iter().any(|v| v.position.0 > refresh.epoch.0);
+        let is_minting = self.open_ticket().is_some_and(|t| t.epoch == refresh.epoch);
+        let is_refused =
+            refresh.health.verdict == Verdict::NeedsReauthorization && !refresh.is_restored();
+        refresh.config.strategy.has_lasting_grant()
+            && (has_minted || is_minting || self.is_on_trial())
+            && !is_refused
+    }
+}

@@ -1,0 +1,142 @@
+//! Calculates when a mint in doubt is retried, and how long tickets last at an issuer with a grace period.
+
+use std::time::Duration;
+
+use crate::credential::{Credential, Doubt, Prospect, Refresh};
+use crate::id::ReplicaId;
+use crate::refresh::Served;
+use crate::state::State;
+use crate::strategy::ReplayPolicy;
+use crate::time::UnixMs;
+use crate::version::LEVEL_3;
+
+/// Maximum time that is reserved for each of two steps of a retry: from the ticket to the send, and from there to
+/// the issuer.
+const RESERVE_MAX: Duration = Duration::from_secs(2);
+
+/// A grace period shortens a ticket at most to this fraction of `ticket_ttl`.
+const TTL_DIVISOR_MAX: u64 = 6;
+
+/// The part of an issuer's grace period in which a refresh token is sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct GraceWindow {
+    /// The latest time for the ticket.
+    pub last_start: UnixMs,
+    /// The latest time for the request. Its response may come later.
+    pub last_send: UnixMs,
+}
+
+impl GraceWindow {
+    /// The window after a lost mint. It counts from the first mint that may have used the token.
+    pub fn of(state: &State, refresh: &Refresh) -> Option<Self> {
+        let grace = Duration::from_millis(grace_ms(state, refresh)?);
+        let reserve = (grace / 10).min(RESERVE_MAX);
+        let last_send = refresh.lost.as_ref()?.at + (grace - reserve);
+        Some(Self {
+            last_start: last_send.minus(reserve),
+            last_send,
+        })
+    }
+
+    /// Limits a backoff, so that several retries fit into the rest of the window.
+    pub(crate) fn limit(self, retry_at: UnixMs, now: UnixMs) -> UnixMs {
+        const DELAY_MIN: Duration = Duration::from_millis(100);
+        retry_at.min(now + (self.last_start.since(now) / 4).max(DELAY_MIN))
+    }
+}
+
+fn grace_ms(state: &State, refresh: &Refresh) -> Option<u64> {
+    let counts = state.meta.feature_level >= LEVEL_3 && refresh.config.strategy.consumes_material();
+    match refresh.config.replay {
+        ReplayPolicy::Grace(ms) if counts => Some(ms),
+        ReplayPolicy::Grace(_) | ReplayPolicy::Safe | ReplayPolicy::Strict => None,
+    }
+}
+
+/// The limits of a ticket, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TicketLimits {
+    /// Its validity on the leader's clock.
+    pub ttl_ms: u64,
+    /// How long its owner works under it.
+    pub budget_ms: u64,
+}
+
+/// The limits of the next ticket of `refresh`, which is the credential's refresh or its trial.
+///
+/// The first use of a token ends within half of the grace period, so that a retry fits after a request that hangs
+/// or an owner that crashes. A retry waits the full time for its response, so a slow issuer still succeeds.
+pub fn ticket_limits(state: &State, credential: &Credential, refresh: &Refresh) -> TicketLimits {
+    let settings = state.settings();
+    let full = settings.ticket_ttl_ms.max(1);
+    let least = full / TTL_DIVISOR_MAX;
+    let is_trial = credential.trial().map(|t| t.refresh.epoch) == Some(refresh.epoch);
+    let ttl_ms = match grace_ms(state, refresh) {
+        Some(grace) if grace > least && refresh.lost.is_none() && !is_trial => {
+            (grace / 2).clamp(least, full)
+        }
+        Some(_) | None => full,
+    };
+    TicketLimits {
+        ttl_ms,
+        budget_ms: ttl_ms.saturating_sub(settings.ticket_margin_ms * ttl_ms / full),
+    }
+}
+
+/// The time until which the material of a mint in doubt must not be tried again, calculated at `at`.
+pub(crate) fn until(
+    state: &State,
+    credential: &Credential,
+    refresh: &Refresh,
+    doubt: &Doubt,
+    at: UnixMs,
+) -> UnixMs {
+    let is_safe = match (refresh.config.replay, GraceWindow::of(state, refresh)) {
+        _ if !refresh.config.strategy.consumes_material() => true,
+        (ReplayPolicy::Safe, _) => true,
+        (ReplayPolicy::Strict, _) => false,
+        (ReplayPolicy::Grace(_), Some(window)) => at <= window.last_start,
+        // Below level 3, an owner may send the request until the end of its ticket.
+        (ReplayPolicy::Grace(ms), None) => {
+            let spent_at = refresh.lost.as_ref();
+            let spent_at = spent_at.map_or(doubt.ticket.granted_at, |lost| lost.at);
+            let latest = at + Duration::from_millis(state.settings().ticket_ttl_ms);
+            latest <= spent_at + Duration::from_millis(ms)
+        }
+    };
+    match is_safe {
+        true => doubt.since,
+        false => last_resort(state, credential, doubt),
+    }
+}
+
+/// When a token is sent again although the issuer may revoke the grant for it: as late as the current access token
+/// allows, and not before a journal had its time to bring the answer.
+pub fn last_resort(state: &State, credential: &Credential, doubt: &Doubt) -> UnixMs {
+    let earliest = match doubt.prospect {
+        Prospect::Lost { not_before } => not_before.max(doubt.since),
+        Prospect::Unknown | Prospect::Awaited => {
+            doubt.since + Duration::from_millis(state.settings().doubt_wait_ms)
+        }
+    };
+    served(credential).map_or(earliest, |s| s.mandatory_from().max(earliest))
+}
+
+/// The number of mints whose answers can reach the cluster only through `replica`. Takes time for all credentials.
+pub fn answers_owed(state: &State, replica: ReplicaId) -> usize {
+    let is_owed = |credential: &Credential| {
+        let awaited = credential.doubt();
+        let awaited = awaited.filter(|doubt| doubt.prospect == Prospect::Awaited);
+        let tickets = [credential.ticket(), awaited.map(|doubt| &doubt.ticket)];
+        tickets.into_iter().flatten().any(|t| t.owner == replica)
+    };
+    state.credentials.values().filter(|c| is_owed(c)).count()
+}
+
+pub(crate) fn served(credential: &Credential) -> Option<Served> {
+    let value = credential.value.as_ref()?;
+    Some(Served {
+        issued_at: value.issued_at,
+        expires_at: value.expires_at?,
+    })
+}
