@@ -14,7 +14,9 @@ use serde::{Deserialize, Serialize};
 use crate::admission::sha256;
 use crate::credential::Reason;
 use crate::encoding;
-use crate::id::{CredentialId, Generation, Position, ReplicaId, TicketId};
+use crate::id::{
+    CredentialId, CredentialKey, Generation, Name, Position, ReplicaId, TicketId, Workspace,
+};
 use crate::revocation::{End, Target};
 use crate::time::UnixMs;
 
@@ -23,6 +25,9 @@ pub const TEXT_MAX: usize = 256;
 
 /// Maximum number of groups of denied calls in one command.
 pub const REFUSED_MAX: usize = 32;
+
+/// Maximum number of groups of reads in one command.
+pub const READS_MAX: usize = 256;
 
 /// Prefix of the hashed data.
 const PREFIX: &[u8] = b"evermint/audit/1";
@@ -65,7 +70,7 @@ pub enum Trail {
     /// Changes, reads of secrets, issued sandbox tokens, refused calls and warnings.
     #[default]
     Security,
-    /// Mints, revocations and renewed sandbox tokens.
+    /// Mints, revocations, renewed sandbox tokens and reads of OAuth clients.
     Routine,
 }
 
@@ -148,6 +153,21 @@ pub struct RefusedCalls {
     pub count: u64,
     /// The time of the first call.
     pub since: UnixMs,
+}
+
+/// Reads of one token by one OAuth client. It has the names, because the provider may be deleted before the record is
+/// written.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{workspace}/{provider} {key} reads={count}")]
+pub struct ClientReads {
+    /// The workspace of the provider.
+    pub workspace: Workspace,
+    /// The provider's name.
+    pub provider: Name,
+    /// The credential's key.
+    pub key: CredentialKey,
+    /// The number of reads.
+    pub count: u64,
 }
 
 /// The outcome of a mint. The digest covers the names of the variants.

@@ -7,7 +7,9 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use serde::{Deserialize, Serialize};
 
 use crate::admission::sha256;
+use crate::assertion::UsedAssertions;
 use crate::audit::AuditDigest;
+use crate::encoding;
 use crate::id::{ClientId, CredentialId, CredentialKey, Name, ProviderId, Workspace};
 use crate::network::IpNetwork;
 use crate::time::UnixMs;
@@ -20,6 +22,8 @@ pub mod limit {
     pub const CREDENTIALS: usize = 32;
     /// Networks of one client.
     pub const NETWORKS: usize = 32;
+    /// Issuers of identity tokens that the clients and sandboxes of one workspace name.
+    pub const ISSUERS: usize = 256;
     /// Claims that one client checks.
     pub const CLAIMS: usize = 16;
     /// Public keys of one client.
@@ -45,6 +49,9 @@ pub struct OAuthClient {
     pub config: ClientConfig,
     /// When it was created.
     pub created_at: UnixMs,
+    /// The tokens of its own with which it has logged in.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub assertions: UsedAssertions,
 }
 
 /// The operator's configuration of a client.
@@ -110,6 +117,37 @@ pub struct IdentityRule {
     pub audience: String,
     /// The values that claims must have. A `*` at the end matches any rest.
     pub claims: BTreeMap<String, String>,
+    /// Applies only to requests that name the workspace or the client.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub require_workspace: bool,
+}
+
+impl IdentityRule {
+    /// Whether this rule accepts every token that `other` accepts.
+    pub fn covers(&self, other: &Self) -> bool {
+        let follows = |(claim, pattern): (&String, &String)| {
+            let implied = match claim.as_str() {
+                "iss" => Some(&other.issuer),
+                "aud" => Some(&other.audience),
+                _ => None,
+            };
+            let mut known = other.claims.get(claim).into_iter().chain(implied);
+            known.any(|narrower| matches(pattern, narrower))
+        };
+        self.issuer == other.issuer
+            && self.audience == other.audience
+            && self.claims.iter().all(follows)
+    }
+}
+
+impl ClientAuthMethod {
+    /// The rule of a client that logs in by identity tokens.
+    pub fn identity(&self) -> Option<&IdentityRule> {
+        match self {
+            Self::Identity(rule) => Some(rule),
+            Self::Secrets(_) | Self::PublicKeys { .. } | Self::Certificate(_) => None,
+        }
+    }
 }
 
 /// Whether the value of a claim matches a pattern of [`IdentityRule::claims`].
@@ -188,6 +226,7 @@ mod tests {
                 expires_at: None,
             },
             created_at: UnixMs(0),
+            assertions: UsedAssertions::default(),
         }
     }
 
@@ -228,6 +267,35 @@ mod tests {
             assert_eq!(bound.is_allowed_from(address), allowed, "{address:?}");
         }
         assert!(client(secret(), &[]).is_allowed_from(None));
+    }
+
+    #[test]
+    fn a_rule_covers_those_that_accept_fewer_tokens() {
+        let rule = |claims: &str| IdentityRule {
+            issuer: "https://k8s".to_owned(),
+            audience: "evermint".to_owned(),
+            claims: claims
+                .split(' ')
+                .filter_map(|claim| claim.split_once('='))
+                .map(|(claim, value)| (claim.to_owned(), value.to_owned()))
+                .collect(),
+            require_workspace: false,
+        };
+        for (wide, narrow, covers) in [
+            ("sub=a:b", "sub=a:b", true),
+            ("sub=a*", "sub=a:b", true),
+            ("sub=a*", "sub=a:*", true),
+            ("sub=a:*", "sub=a*", false),
+            ("sub=a", "sub=a*", false),
+            ("sub=a:*", "sub=b:*", false),
+            ("org=a", "org=a repo=b", true),
+            ("org=a repo=b", "org=a", false),
+            ("iss=https://k8s", "sub=a", true),
+            ("aud=e*", "sub=a", true),
+            ("aud=other", "sub=a", false),
+        ] {
+            assert_eq!(rule(wide).covers(&rule(narrow)), covers, "{wide}, {narrow}");
+        }
     }
 
     #[test]

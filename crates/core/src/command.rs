@@ -14,10 +14,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::admission::BadJoinToken;
 use crate::audit::Origin;
+use crate::client::IdentityRule;
 use crate::id::{
     Attempt, AuthorizationEpoch, CredentialKey, Generation, Name, Position, ReplicaId, RequestId,
 };
 use crate::time::UnixMs;
+use crate::version::LEVEL_3;
 
 /// A command with its metadata, as proposed to the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +144,10 @@ pub enum Command {
     AmendRefresh(Box<AmendRefresh>),
     DrainReplica(DrainReplica),
 
+    // Logins and reads of OAuth clients.
+    UseAssertion(UseAssertion),
+    RecordClientReads(RecordClientReads),
+
     #[cfg(feature = "next-version")]
     SetNext(SetNext),
 }
@@ -167,18 +173,17 @@ impl Command {
         if let Self::SetNext(_) = self {
             return crate::version::FEATURE_LEVEL;
         }
-        let profiles = match self {
-            Self::ImportProfiles(command) => &command.profiles[..],
-            Self::UpdateProfile(command) => std::slice::from_ref(&command.profile),
-            _ => &[],
-        };
-        if profiles.iter().any(|profile| profile.has_api_rules()) {
-            return crate::version::LEVEL_3;
+        let requires_workspace =
+            |rule: Option<&IdentityRule>| rule.is_some_and(|r| r.require_workspace);
+        match self {
+            Self::UseAssertion(_) | Self::RecordClientReads(_) => LEVEL_3,
+            Self::CreateClient(c) if requires_workspace(c.config.login.identity()) => LEVEL_3,
+            Self::CreateSandbox(c) if requires_workspace(c.identity.as_ref()) => LEVEL_3,
+            Self::ReplaceGrant(_) | Self::AmendRefresh(_) | Self::DrainReplica(_) => LEVEL_3,
+            Self::ImportProfiles(c) if c.profiles.iter().any(|p| p.has_api_rules()) => LEVEL_3,
+            Self::UpdateProfile(c) if c.profile.has_api_rules() => LEVEL_3,
+            _ => 1,
         }
-        if let Self::ReplaceGrant(_) | Self::AmendRefresh(_) | Self::DrainReplica(_) = self {
-            return crate::version::LEVEL_3;
-        }
-        1
     }
 }
 

@@ -6,7 +6,6 @@
 use crate::audit::Origin;
 use crate::command::{
     AbandonTicket, ClaimRevocation, Command, CommitMint, FailMint, GrantTicket, Proposal,
-    RecordDeniedCalls,
 };
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::state::State;
@@ -72,6 +71,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::AddSigningKey(_)
         | Command::MintEarly(_)
         | Command::SettleRevocation(_)
+        | Command::RecordClientReads(_)
         | Command::RecordDeniedCalls(_) => AllowedSender::Member,
 
         #[cfg(feature = "next-version")]
@@ -109,6 +109,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::RotateClientSecret(_)
         | Command::DeleteClient(_)
         | Command::RecordTokenRead(_)
+        | Command::UseAssertion(_)
         | Command::AddDataKey(_)
         | Command::ReplaceClusterCa(_)
         | Command::RecordRenewal(_) => AllowedSender::ForCaller,
@@ -147,12 +148,13 @@ pub fn admit(
         }
         AllowedSender::Member => None,
     };
-    let recorded = match &proposal.command {
-        Command::RecordDeniedCalls(RecordDeniedCalls { calls }) => &calls[..],
-        _ => &[],
+    let origins = match &proposal.command {
+        Command::RecordDeniedCalls(c) => c.calls.iter().map(|(by, _)| by).collect(),
+        Command::RecordClientReads(c) => c.reads.iter().map(|(by, _)| by).collect(),
+        _ => Vec::new(),
     };
-    let origins = recorded.iter().map(|(origin, _)| origin);
     let mut named = origins
+        .into_iter()
         .chain(&proposal.by)
         .map(|origin| origin.replica)
         .chain(named);

@@ -304,6 +304,7 @@ fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Seale
             tries: _,
             claim: _,
             cause: _,
+            lacks_token: _,
         } = work.as_ref();
         let material = material.iter().map(|(name, sealed)| {
             let (revocation, name) = (id.clone(), name.clone());

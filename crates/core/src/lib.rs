@@ -11,6 +11,7 @@
 
 pub mod admission;
 pub mod apply;
+pub mod assertion;
 pub mod audit;
 pub mod bundle;
 pub mod cause;

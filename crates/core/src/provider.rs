@@ -96,4 +96,7 @@ pub struct Sandbox {
     /// The identity tokens of its platform with which it can log in, without a token of the cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<IdentityRule>,
+    /// Identity tokens that were issued until this date are revoked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revoked_at: Option<UnixMs>,
 }

@@ -32,6 +32,10 @@ pub const OPEN_MAX: usize = 1024;
 /// Maximum number of stored results.
 pub const ENDED_MAX: usize = 256;
 
+/// The cause of a revocation with [`Work::lacks_token`].
+pub const FOREIGN_TOKEN: &str = "the token that was served did not come from the last configuration of the refresh, \
+                                 so it was not sent to that configuration's issuer";
+
 /// First backoff in milliseconds; doubles with each attempt.
 const BACKOFF_MS: u64 = 2_000;
 
@@ -104,6 +108,9 @@ pub struct Work {
     pub claim: Option<RevocationAttempt>,
     /// The error of the last attempt; empty without one.
     pub cause: String,
+    /// Whether the credential had a live token that is not in `tokens`, because this refresh did not mint it.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub lacks_token: bool,
 }
 
 /// The right to make one attempt.

@@ -8,17 +8,18 @@ use std::collections::BTreeMap;
 
 use evermint_core::audit::AuditEvent;
 use evermint_core::command::{
-    ClaimRevocation, Command, ConfigureRefresh, Done, Refusal, RevokeProvider, RevokeRefresh,
-    RevokeValue, SettleRevocation,
+    ClaimRevocation, Command, ConfigureRefresh, Done, RaiseFeatureLevel, Refusal, RevokeProvider,
+    RevokeRefresh, RevokeValue, SettleRevocation,
 };
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
 use evermint_core::revocation::{
-    BOUND, ENDED_MAX, End, Revocation, Stage, TRIES_MAX, Target, Work,
+    BOUND, ENDED_MAX, End, FOREIGN_TOKEN, Revocation, Stage, TRIES_MAX, Target, Work,
 };
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::millis;
+use evermint_core::version::LEVEL_3;
 use support::*;
 
 /// A world whose refresh has a revocation endpoint, after its first mint.
@@ -328,6 +329,49 @@ fn a_static_value_is_not_shown_to_an_issuer_that_never_gave_it() {
     w.done(revoke());
     assert!(work(&w).tokens.is_empty());
     assert!(w.token().value.is_some(), "it is not this grant's");
+}
+
+fn at_level_3(mut w: World) -> World {
+    w.done(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+        level: LEVEL_3,
+    }));
+    w
+}
+
+#[test]
+fn a_token_that_no_issuer_was_told_of_is_not_served_and_not_called_revoked() {
+    for strategy in [
+        Strategy::OAuth2RefreshToken,
+        Strategy::OAuth2ClientCredentials,
+    ] {
+        let mut w = at_level_3(world(strategy));
+        w.done(Command::ConfigureRefresh(ConfigureRefresh {
+            credential: token(),
+            config: RefreshConfig {
+                revoke_url: "https://other.example/revoke".to_owned(),
+                ..RefreshConfig::new(strategy, "https://other.example/token")
+            },
+            material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-9"))]),
+            expires_at: None,
+        }));
+        w.done(revoke());
+        assert!(work(&w).tokens.is_empty() && w.token().value.is_none());
+        let first = claim(&w, SESSION, 0);
+        w.done(first);
+        let success = settle(&w, 1, None);
+        w.done(success);
+        assert_eq!(end(&w), &End::NotRevoked(FOREIGN_TOKEN.to_owned()));
+    }
+}
+
+#[test]
+fn an_expired_token_without_a_grant_needs_no_request() {
+    let mut w = at_level_3(world(Strategy::OAuth2ClientCredentials));
+    w.wait(24 * 3_600_000);
+    w.done(revoke());
+    let first = claim(&w, SESSION, 0);
+    w.done(first);
+    assert_eq!(end(&w), &End::Expired);
 }
 
 #[test]

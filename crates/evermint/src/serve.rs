@@ -18,9 +18,8 @@ Every setting can be given in a TOML file (--config), in the environment, and as
 overrides the environment, which overrides the file. --api-listen is `listen` under [api] in the file.
 
 Examples:
-  evermint keygen --out kek
-  evermint cluster init
-  evermint serve --kek-file kek --insecure-loopback
+  evermint cluster init --kek-out kek --admin-token-out admin-token
+  evermint serve --kek-file kek --admin-token-file admin-token --insecure-loopback
       A cluster of one replica, on loopback, in plain text. The first command is needed once.
   evermint serve --peers a:7444,b:7444,c:7444 --bootstrap-expect 3 --config evermint.toml
       One of three replicas; the same command on each host, for the first start and all later ones.

@@ -435,6 +435,13 @@ impl Settings {
                 )));
             }
         }
+        if let Some(Err(problem)) = self
+            .oidc_issuer
+            .as_deref()
+            .map(evermint_gateway::check_issuer)
+        {
+            return Err(usage(format!("oidc_issuer {problem}")));
+        }
         if self.backup_keep == 0 || self.backup_every.get().is_zero() {
             return Err(usage("backup_keep and backup_every must not be 0"));
         }

@@ -35,8 +35,10 @@ mod transport;
 mod validate;
 
 pub use api::grpc::status::{REASON, RETRY, field_errors};
-pub use auth::authenticate::AdminToken;
+pub use auth::admin_token::{AdminLogin, AdminToken};
 pub use auth::caller::{AuthMethod, Caller, Operator};
+pub use auth::client_session::ClientSession;
+pub use auth::identity_rules::check_issuer;
 pub use auth::jwks::KEEP as OIDC_KEYS_KEPT;
 pub use auth::oidc::Oidc;
 pub use auth::policy::{AllowedCallers, METHODS, MethodPolicy, RoleScope};

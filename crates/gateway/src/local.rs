@@ -14,6 +14,7 @@ use tonic::{Request, Status};
 
 use crate::auth::authenticate::Credentials;
 use crate::auth::caller::{Caller, Operator};
+use crate::auth::workload::Wanted;
 use crate::transport::middleware::Middleware;
 
 /// The API of this replica. It answers as soon as the server runs.
@@ -107,9 +108,12 @@ impl LocalApi {
             authorization,
             certificates: None,
             address: Some(client.address.ip()),
+            dns_name: None,
         };
         let authenticator = &self.server()?.middleware.authenticator;
-        Ok(authenticator.identify(&credentials).await?)
+        Ok(authenticator
+            .identify(&credentials, &Wanted::default())
+            .await?)
     }
 
     /// Logs in the user of an ID token, which the OpenID provider issued to the client `client_id` for the login with

@@ -74,9 +74,15 @@ reasons! {
     FeatureLevel "feature-level" FailedPrecondition:
         "Some replicas run an older version, which does not know this change.",
         "Update all replicas, and repeat the call.";
+    ForeignSite "foreign-site" PermissionDenied:
+        "The request comes from a web page, or has no login and names a host that is not the replica's.",
+        "Call the API from a program, at `localhost` or at the address in `api.advertise`.";
     GrantAtStake "grant-at-stake" FailedPrecondition:
         "The issuer may revoke the whole grant together with the token.",
         "Delete the refresh with its grant, or let the token expire ([revocation](revocation.md)).";
+    IdentityTaken "identity-taken" FailedPrecondition:
+        "A client or a sandbox of another workspace accepts the same identity tokens.",
+        "Use other claims, or [`--require-workspace`](access.md#identity-rules-of-several-workspaces).";
     InUse "in-use" FailedPrecondition:
         "Other objects need this one.",
         "Detach or delete the objects that the message names.";
@@ -175,7 +181,7 @@ reasons! {
         "The token or the certificate of the caller has expired.",
         "Log in again, or create a new token.";
     TokenRevoked "token-revoked" Unauthenticated:
-        "The token was revoked, or the client has a new secret.",
+        "The token was revoked or replaced, or the client has a new secret.",
         "Create a new token, or use the new secret.";
     TokenUnknown "token-unknown" Unauthenticated:
         "The sandbox of the token was deleted.",

@@ -27,11 +27,12 @@ use tonic::transport::server::TcpIncoming;
 use tonic_health::pb::health_server::{Health, HealthServer};
 
 use crate::api::grpc::Services;
-use crate::auth::authenticate::{AdminToken, AuthMethods, Authenticator};
-use crate::auth::identity_token::Issuers;
+use crate::auth::admin_token::AdminToken;
+use crate::auth::authenticate::{AuthMethods, Authenticator};
 use crate::auth::login_throttle::LoginThrottle;
 use crate::auth::oidc::{Oidc, OidcVerifier};
 use crate::auth::roles::RoleRule;
+use crate::auth::workload::Issuers;
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
 use crate::local::LocalApi;
@@ -183,6 +184,7 @@ async fn run(
             operations.bundles.follow(shutdown.clone()),
             health::report(&replica, &reporter, fit, shutdown.clone()),
             shutdown.run_until_cancelled(middleware.denied_calls.record(&operations)),
+            shutdown.run_until_cancelled(operations.record_client_reads()),
             async {
                 shutdown.cancelled().await;
                 tokio::time::sleep(DRAIN).await;
@@ -193,6 +195,7 @@ async fn run(
         () = serving => {}
         () = background => {}
     }
+    operations.flush_client_reads().await;
     Ok(())
 }
 

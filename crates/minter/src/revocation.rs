@@ -33,19 +33,25 @@ pub(crate) async fn revoke(attempt: &Attempt<'_>, order: &RevokeOrder) -> Result
             outcomes.push(refresher.revoke(attempt, &token, REFRESH_TOKEN).await?);
         }
     }
+    let grant_remains = outcomes.contains(&RevocationOutcome::Unsupported);
     for token in &order.tokens {
         outcomes.push(refresher.revoke(attempt, token, ACCESS_TOKEN).await?);
     }
-    match outcomes.is_empty() || outcomes.contains(&RevocationOutcome::Revoked) {
-        true => Ok(()),
-        false => Err(Failure {
-            class: FailureClass::ConfigRefused,
-            cause: "the issuer does not revoke tokens of this type (unsupported_token_type)"
-                .to_owned(),
-            remedy: String::new(),
-            retry_after_ms: None,
-        }),
-    }
+    let cause = if outcomes.is_empty() {
+        "nothing was sent to the issuer: the last configuration of the refresh has minted no live token"
+    } else if grant_remains {
+        "the issuer does not revoke refresh tokens (unsupported_token_type)"
+    } else if outcomes.contains(&RevocationOutcome::Revoked) {
+        return Ok(());
+    } else {
+        "the issuer does not revoke tokens of this type (unsupported_token_type)"
+    };
+    Err(Failure {
+        class: FailureClass::ConfigRefused,
+        cause: cause.to_owned(),
+        remedy: String::new(),
+        retry_after_ms: None,
+    })
 }
 
 /// Adds the token to an authenticated request, sends it to the revocation endpoint, and reads the result.

@@ -147,6 +147,32 @@ async fn every_answer_says_whether_the_token_is_worth_nothing() {
 }
 
 #[tokio::test]
+async fn a_revocation_without_a_request_is_no_success() {
+    let order = order(
+        Strategy::OAuth2ClientCredentials,
+        "http://127.0.0.1:1/token",
+        &[("client_id", "app")],
+        &[("client_secret", "s")],
+    );
+    let (done, seen) = told(http(200, "", ""), |url| revoking(&order, url, &[], true)).await;
+    assert!(done.unwrap_err().cause.starts_with("nothing was sent"));
+    assert!(seen.is_empty());
+}
+
+#[tokio::test]
+async fn a_grant_is_not_revoked_by_the_end_of_its_access_token() {
+    let access_tokens_only = |seen: &Seen| match seen.form()["token_type_hint"].as_str() {
+        "access_token" => http(200, "", ""),
+        _ => json(400, r#"{"error":"unsupported_token_type"}"#),
+    };
+    let issuer = Issuer::start(Reply::Echo(Arc::new(access_tokens_only))).await;
+    let order = revoking(&refresh_order(&issuer.url), &issuer.url, &["at-1"], true);
+    let failure = minter(|_| ()).revoke(order).await.unwrap_err();
+    assert!(failure.cause.contains("refresh tokens"), "{failure:?}");
+    assert_eq!(issuer.seen().len(), 2);
+}
+
+#[tokio::test]
 async fn an_issuer_that_echoes_what_it_was_sent_gives_no_secret_away() {
     let echo = |seen: &Seen| {
         let sent = String::from_utf8_lossy(&seen.body).replace(['"', '\\'], "");

@@ -25,7 +25,9 @@ pub fn incoming(
                         let acceptor = TlsAcceptor::from(configs.borrow().clone());
                         handshakes.spawn(async move {
                             let mut stream = acceptor.accept(stream).await?;
-                            stream.get_mut().0.end_handshake();
+                            let (limited, tls) = stream.get_mut();
+                            let state = tls.process_new_packets().map_err(io::Error::other)?;
+                            limited.end_handshake(state.plaintext_bytes_to_read());
                             io::Result::Ok(stream)
                         });
                     }

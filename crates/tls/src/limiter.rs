@@ -312,9 +312,10 @@ impl LimitedStream {
         self.state = LimiterState::Handshake;
     }
 
-    /// TLS is established; the HTTP/2 preface has not arrived yet.
-    pub(crate) fn end_handshake(&mut self) {
+    /// TLS is established. `early` bytes of the first request arrived with the end of the handshake.
+    pub(crate) fn end_handshake(&mut self, early: usize) {
         self.state = LimiterState::Preface(0);
+        self.received(early);
     }
 
     fn received(&mut self, bytes: usize) {

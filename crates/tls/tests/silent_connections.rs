@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use rcgen::KeyPair;
 use rustls::pki_types::{PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ClientConnection};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
@@ -17,7 +18,8 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::server::TcpIncoming;
 
 use evermint_tls::{
-    ClientAuth, ConnectionLimiter, ConnectionLimits, incoming, provider, server_config, trusting,
+    ClientAuth, ConnectionLimiter, ConnectionLimits, ServerConfigs, incoming, provider,
+    server_config, trusting,
 };
 
 /// Longer than a handshake takes on a busy machine, and shorter than [`GREETING`].
@@ -50,7 +52,8 @@ async fn silent_clients_of_a_balancer_hold_up_no_other_client_of_it() {
     silent_connections(true).await;
 }
 
-async fn silent_connections(are_balanced: bool) {
+/// The configurations of a server called `here`, and of a client that trusts it.
+fn configs() -> (ServerConfigs, Arc<ClientConfig>) {
     let key = KeyPair::generate().unwrap();
     let certificate = rcgen::CertificateParams::new(["here".to_owned()]).unwrap();
     let certificate = certificate.self_signed(&key).unwrap();
@@ -60,8 +63,52 @@ async fn silent_connections(are_balanced: bool) {
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let identity = Arc::new(CertifiedKey::from_der(chain, key, &provider()).unwrap());
     let server = server_config(identity, ClientAuth::None).unwrap();
-    let (_tell, configs) = watch::channel(Arc::new(server));
+    (watch::channel(Arc::new(server)).1, client)
+}
 
+#[tokio::test]
+async fn a_request_that_arrives_with_the_end_of_the_handshake_may_wait_for_its_answer() {
+    const REQUEST: &[u8] = b"GET /v1/token?wait=25 HTTP/1.1\r\n\r\n";
+    let (configs, client) = configs();
+    let tcp = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let address = tcp.local_addr().unwrap();
+    let handshake_timeout = Duration::from_secs(4);
+    let limits = ConnectionLimits {
+        handshake_timeout,
+        ..ConnectionLimits::default()
+    };
+    let mut accepted = Box::pin(incoming(ConnectionLimiter::new(tcp, limits), configs));
+    let client = tokio::task::spawn_blocking(move || {
+        let mut socket = std::net::TcpStream::connect(address).unwrap();
+        let mut tls = ClientConnection::new(client, "here".try_into().unwrap()).unwrap();
+        std::io::Write::write_all(&mut tls.writer(), REQUEST).unwrap();
+        loop {
+            // All records of one flight leave in one segment.
+            let mut flight = Vec::new();
+            while tls.wants_write() {
+                tls.write_tls(&mut flight).unwrap();
+            }
+            std::io::Write::write_all(&mut socket, &flight).unwrap();
+            if !tls.is_handshaking() {
+                return socket;
+            }
+            tls.read_tls(&mut socket).unwrap();
+            tls.process_new_packets().unwrap();
+        }
+    });
+    let mut stream = accepted.next().await.unwrap().unwrap();
+    let _open = client.await.unwrap();
+    stream.read_exact(&mut [0; REQUEST.len()]).await.unwrap();
+    let ended = timeout(
+        handshake_timeout + Duration::from_secs(1),
+        stream.read(&mut [0]),
+    )
+    .await;
+    assert!(ended.is_err(), "{ended:?}");
+}
+
+async fn silent_connections(are_balanced: bool) {
+    let (configs, client) = configs();
     let tcp = TcpIncoming::bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
     let address = tcp.local_addr().unwrap();
     let limits = ConnectionLimits {

@@ -7,9 +7,11 @@ use std::time::Duration;
 use super::Tx;
 use super::provider::check_count;
 use crate::audit::{
-    AuditEvent, AuditRecord, Link, Origin, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail,
+    AuditEvent, AuditRecord, Link, Origin, READS_MAX, REFUSED_MAX, RefusedCalls, TEXT_MAX, Trail,
 };
-use crate::command::{Access, Done, Kind, Outcome, RecordAccess, RecordDeniedCalls, Refusal};
+use crate::command::{
+    Access, Done, Kind, Outcome, RecordAccess, RecordClientReads, RecordDeniedCalls, Refusal,
+};
 use crate::record::Key;
 
 /// Maximum number of records that one command removes, to limit its duration.
@@ -27,6 +29,17 @@ impl Tx<'_> {
                 };
                 let event = AuditEvent::Refused(refused);
                 self.append(Trail::Security, Some(by.clone()), event);
+            }
+        }
+        Ok(Done::Ok)
+    }
+
+    pub(super) fn record_client_reads(&mut self, command: &RecordClientReads) -> Outcome {
+        check_count("groups of reads", command.reads.len(), READS_MAX)?;
+        for (by, reads) in &command.reads {
+            if by.who.len().max(by.from.len()) <= TEXT_MAX {
+                let event = change("read-token", reads);
+                self.append(Trail::Routine, Some(by.clone()), event);
             }
         }
         Ok(Done::Ok)

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::provider::check_count;
 use super::{Tx, changed, cloned};
+use crate::assertion::UsedAssertions;
 use crate::client::{ClientAuthMethod, ClientSecret, OAuthClient, limit};
 use crate::command::{
     CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
+    UseAssertion,
 };
 use crate::record::Key;
 
@@ -40,6 +42,7 @@ impl Tx<'_> {
             name: name.clone(),
             config: command.config.clone(),
             created_at: self.stamp.at,
+            assertions: UsedAssertions::default(),
         });
         Ok(Done::Ok)
     }
@@ -86,6 +89,15 @@ impl Tx<'_> {
         };
         self.audit_change(name, object);
         Ok(Done::Ok)
+    }
+
+    pub(super) fn use_assertion(&mut self, command: &UseAssertion) -> Outcome {
+        let mut client = cloned(self.state.clients.get(&command.client), Kind::Client)?;
+        let is_new = client.assertions.insert(command.assertion, self.date());
+        if is_new {
+            self.put_client(client);
+        }
+        changed(is_new)
     }
 
     fn put_client(&mut self, client: OAuthClient) {

@@ -211,6 +211,8 @@ impl Tx<'_> {
             Command::RotateClientSecret(c) => self.rotate_client_secret(c),
             Command::DeleteClient(c) => self.delete_client(c),
             Command::RecordTokenRead(c) => self.record_token_read(c),
+            Command::UseAssertion(c) => self.use_assertion(c),
+            Command::RecordClientReads(c) => self.record_client_reads(c),
             Command::CorrectClock(c) => self.correct_clock(c),
             Command::ChooseVoters(c) => self.choose_voters(c),
             Command::ReplaceClusterCa(c) => self.replace_cluster_ca(c),

@@ -15,9 +15,10 @@ use crate::id::{Attempt, CredentialId, TicketId};
 use crate::mint::{FailureClass, SealedMint};
 use crate::record::Key;
 use crate::revocation::{
-    BOUND, ENDED_MAX, End, Ended, OPEN_MAX, Revocation, RevocationAttempt, RevocationId, Stage,
-    Target, Work,
+    BOUND, ENDED_MAX, End, Ended, FOREIGN_TOKEN, OPEN_MAX, Revocation, RevocationAttempt,
+    RevocationId, Stage, Target, Work,
 };
+use crate::version::LEVEL_3;
 
 impl Tx<'_> {
     pub(super) fn revoke_provider(&mut self, command: &RevokeProvider) -> Outcome {
@@ -53,13 +54,14 @@ impl Tx<'_> {
             .of_grant(&credential)
             .ok_or_else(|| Refusal::NotRevocable(id.key.clone()))?;
         self.check_room(1)?;
-        let is_minted = minted_value(&credential).is_some();
+        let ends_value =
+            minted_value(&credential).is_some() || self.state.meta.feature_level >= LEVEL_3;
         let done = self.delete_refresh(&DeleteRefresh {
             credential: id.clone(),
         })?;
         // A revoked value is not served, even if the issuer fails to revoke it.
         let mut credential = self.credential(id)?;
-        credential.value.take_if(|_| is_minted);
+        credential.value.take_if(|_| ends_value);
         self.put_credential(credential);
         self.put_revocation(revocation);
         Ok(done)
@@ -126,6 +128,7 @@ impl Tx<'_> {
             tries: 0,
             claim: None,
             cause: String::new(),
+            lacks_token: false,
         };
         let id = RevocationId {
             credential: credential.id.clone(),
@@ -196,7 +199,11 @@ impl Tx<'_> {
         let now = self.stamp.at;
         let Some(failure) = failure else {
             if !claim.is_outdated {
-                return self.end_revocation(revocation, &work, End::Revoked);
+                let end = match work.lacks_token {
+                    true => End::NotRevoked(FOREIGN_TOKEN.to_owned()),
+                    false => End::Revoked,
+                };
+                return self.end_revocation(revocation, &work, end);
             }
             work.claim = None;
             work.due_at = now.min(work.until);
@@ -271,12 +278,19 @@ impl Tx<'_> {
             }
             Phase::InDoubt(doubt) => (Some(doubt.ticket.id), now),
         };
+        let is_level_3 = self.state.meta.feature_level >= LEVEL_3;
+        let is_live = credential.value.as_ref().map(|v| !v.is_expired(now));
+        // Without a lasting grant, only the token can be revoked.
+        let has_ended = is_live == Some(false)
+            && awaits.is_none()
+            && !refresh.config.strategy.has_lasting_grant();
         let work = Work {
             config: refresh.config.as_ref().clone(),
             material: refresh.material.clone().into(),
             tokens: token.cloned().into_iter().collect(),
+            lacks_token: is_level_3 && is_live == Some(true) && token.is_none(),
             awaits,
-            needless_from: None,
+            needless_from: (is_level_3 && has_ended).then_some(now),
             due_at,
             until: due_at + BOUND,
             tries: 0,

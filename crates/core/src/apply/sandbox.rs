@@ -14,6 +14,7 @@ use crate::provider::{Provider, Sandbox, limit};
 use crate::record::Key;
 use crate::renewal::{self};
 use crate::signing::{self, SIGNING_KEYS_MAX, SigningKey};
+use crate::version::LEVEL_3;
 
 impl Tx<'_> {
     pub(super) fn create_sandbox(&mut self, command: &CreateSandbox) -> Outcome {
@@ -31,6 +32,7 @@ impl Tx<'_> {
             token_epoch: 1,
             renewals: Vec::new(),
             identity: command.identity.clone(),
+            revoked_at: None,
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,
@@ -62,6 +64,9 @@ impl Tx<'_> {
     pub(super) fn revoke_sandbox_tokens(&mut self, command: &RevokeSandboxTokens) -> Outcome {
         let mut sandbox = self.sandbox(command.id)?;
         sandbox.token_epoch += 1;
+        if sandbox.identity.is_some() && self.state.meta.feature_level >= LEVEL_3 {
+            sandbox.revoked_at = Some(self.date());
+        }
         self.audit_change(
             "revoke-sandbox-tokens",
             format_args!("{}/{}", sandbox.workspace, sandbox.name),

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::admission::JoinTokenId;
-use crate::audit::{Origin, RefusedCalls};
+use crate::assertion::Assertion;
+use crate::audit::{ClientReads, Origin, RefusedCalls};
 use crate::client::{ClientConfig, ClientSecret, IdentityRule};
 use crate::credential::{Early, Reason, RefreshConfig};
 use crate::encoding;
@@ -449,6 +450,19 @@ pub struct RecordTokenRead {
     pub credential: CredentialId,
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub is_response: bool,
+}
+
+/// Records groups of reads by OAuth clients.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordClientReads {
+    pub reads: Vec<(Origin, ClientReads)>,
+}
+
+/// A client logs in with a token that it signed. Changes nothing if the token was used before.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UseAssertion {
+    pub client: ClientId,
+    pub assertion: Assertion,
 }
 
 /// Records how far the cluster clock is ahead of real time. Proposed by the leader alone.

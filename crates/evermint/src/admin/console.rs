@@ -282,15 +282,25 @@ fn link(path: &str, query: &[(&str, &str)]) -> String {
 /// Notifies an open page that it is outdated. The page then reloads.
 async fn events(
     State(console): State<Console>,
-    reader: Result<ConsoleUser, ApiRefusal>,
+    mut request: Parts,
 ) -> Result<Response, ApiRefusal> {
+    let reader = ConsoleUser::from_request_parts(&mut request, &console).await;
     if let Err(ApiRefusal::Login(_)) = reader {
         // Only pages can log in.
         return Ok(StatusCode::UNAUTHORIZED.into_response());
     }
     reader?;
     let changes = console.replica()?.node.changes();
-    let updates = updates(changes).take_until(console.closed.cancelled_owned());
+    let closed = console.closed.clone().cancelled_owned();
+    let logged_out = async move {
+        while ConsoleUser::from_request_parts(&mut request, &console)
+            .await
+            .is_ok()
+        {
+            tokio::time::sleep(UPDATE_MIN).await;
+        }
+    };
+    let updates = updates(changes).take_until(closed).take_until(logged_out);
     let stream = Sse::new(updates).keep_alive(KeepAlive::default());
     Ok(stream.into_response())
 }

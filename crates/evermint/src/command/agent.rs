@@ -336,11 +336,11 @@ impl AgentArgs {
             spans,
             ..base
         };
-        let agent = Agent::start(config, self.client(client)?).await;
+        let agent = Agent::start(config, self.client(client).await?).await;
         Ok((agent.map_err(explained)?, exported))
     }
 
-    fn client(&self, args: &ClientArgs) -> Result<Client> {
+    async fn client(&self, args: &ClientArgs) -> Result<Client> {
         let mut builder = Client::builder()
             .endpoints(&args.gateway)
             .sandbox(&self.sandbox)
@@ -356,7 +356,11 @@ impl AgentArgs {
             }
             (Some(path), Err(_)) => builder.sandbox_token_file(path, Renewals::InMemory),
             (None, Ok(token)) => builder.sandbox_token(token.trim()),
-            (None, Err(_)) => builder,
+            (None, Err(_)) if self.identity_token_file.is_some() => builder,
+            (None, Err(_)) => match super::token::for_agent(&self.sandbox, args).await {
+                Some(token) => builder.sandbox_token(token.as_str()),
+                None => builder,
+            },
         };
         if let Some(path) = &self.identity_token_file {
             builder = builder.token_source(TokenFile::new(path));

@@ -69,6 +69,10 @@ pub struct ClientCreateArgs {
     /// A required claim of identity tokens; a * at the end of its value matches any rest (repeatable).
     #[arg(long, requires = "issuer", value_parser = claim, value_name = "CLAIM=VALUE")]
     claim: Vec<(String, String)>,
+    /// Accept identity tokens only in requests that name this workspace or this client. Needed if another workspace accepts
+    /// the same tokens.
+    #[arg(long, requires = "issuer")]
+    require_workspace: bool,
     /// Required audience of the client's tokens.
     #[arg(long, value_name = "AUDIENCE")]
     audience: Option<String>,
@@ -166,6 +170,7 @@ impl ClientCreateArgs {
                 issuer: issuer.clone(),
                 audience,
                 claims,
+                require_workspace: self.require_workspace,
             })));
         }
         if !self.public_key.is_empty() {

@@ -67,6 +67,32 @@ pub fn create(path: &Path) -> Result<Kek> {
     Ok(kek)
 }
 
+/// New files with 256 random bits each. They are deleted again unless they are kept, so that a command that fails
+/// leaves no key that belongs to no cluster.
+#[derive(Default)]
+pub(super) struct NewSecrets(Vec<PathBuf>);
+
+impl NewSecrets {
+    pub(super) fn create(&mut self, path: &Path) -> Result<()> {
+        create(path)?;
+        self.0.push(path.to_owned());
+        Ok(())
+    }
+
+    pub(super) fn keep(mut self) {
+        self.0.clear();
+    }
+}
+
+impl Drop for NewSecrets {
+    fn drop(&mut self) {
+        for path in &self.0 {
+            // The command reports the error that led here.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,7 @@
 //! `evermint provider login`
 
+mod new_issuer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::process::{ExitCode, Stdio};
@@ -22,6 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
+use self::new_issuer::NewIssuer;
 use super::ListArgs;
 use super::provider::{self, WAIT};
 use super::refresh::statuses;
@@ -121,6 +124,8 @@ struct Prepared {
     lifetime_days: Option<u16>,
     /// Whether the cluster has a client secret that was not given.
     has_hidden_secret: bool,
+    /// Set if the provider exists, and gets another token endpoint.
+    new_issuer: Option<NewIssuer>,
 }
 
 pub async fn login(mut args: LoginArgs, client: &ClientContext) -> Result<ExitCode> {
@@ -164,6 +169,16 @@ pub async fn login(mut args: LoginArgs, client: &ClientContext) -> Result<ExitCo
         expires_at_ms: days.map(|days| wall_ms() + days * 86_400_000),
     };
     let (mut credentials, _) = provider::statics(credentials, Vec::new())?;
+    if let Some(new_issuer) = prepared.new_issuer {
+        let request = v1::UpdateProviderRequest {
+            workspace: client.workspace.clone(),
+            name: args.name,
+            config,
+            credentials,
+            ..Default::default()
+        };
+        return new_issuer.hand_over(grant, request, client).await;
+    }
     credentials.insert(REFRESH_TOKEN.to_owned(), grant);
     hand_over(args, known.is_some(), config, credentials, client).await
 }
@@ -306,7 +321,21 @@ async fn prepare(
     if page.is_empty() && !settings.contains_key(page_name) {
         return Err(no_endpoint(args.device, page_name));
     }
-    let hidden = status.material.into_iter();
+    let is_moved = known.is_some()
+        && args
+            .token_url
+            .as_ref()
+            .is_some_and(|url| *url != status.token_url);
+    if let Some(known) = known.filter(|_| spec.token_url == TokenUrl::FromOperator) {
+        let page = (known.config.get(page_name), config.get(page_name));
+        new_issuer::check(
+            page_name,
+            page,
+            (&status.token_url, args.token_url.as_ref()),
+        )?;
+    }
+    // The stored secrets are for the stored endpoint alone.
+    let hidden = status.material.into_iter().filter(|_| !is_moved);
     let hidden: BTreeSet<String> = hidden.filter(|name| !material.contains_key(name)).collect();
     let has_hidden_secret = hidden.iter().any(|name| {
         name.starts_with("client_") && name != "client_secret_in_use" && !secrets.contains_key(name)
@@ -332,6 +361,11 @@ async fn prepare(
     if !plan.errors.is_empty() {
         return Err(incomplete(spec, &plan.errors));
     }
+    let stale_pages = [PAGE, DEVICE_PAGE]
+        .into_iter()
+        .filter(|name| *name != page_name && settings.contains_key(*name));
+    let new_issuer =
+        is_moved.then(|| NewIssuer::new(key, spec, &config, &secrets, stale_pages, &profile));
     config.scopes = login.scopes;
     let or = |name: &str, own: String| settings.get(name).cloned().unwrap_or(own);
     Ok(Prepared {
@@ -341,6 +375,7 @@ async fn prepare(
         secrets,
         lifetime_days: spec.login_lifetime_days,
         has_hidden_secret,
+        new_issuer,
     })
 }
 

@@ -363,7 +363,7 @@ pub(super) async fn change(
 }
 
 /// Waits for the first tokens of the credentials that are being minted, and shows the provider with them.
-async fn show_minted(
+pub(super) async fn show_minted(
     done: &str,
     mut written: v1::GetProviderResponse,
     minting: Vec<v1::RefreshStatus>,

@@ -12,9 +12,10 @@ use serde_json::json;
 use tempfile::NamedTempFile;
 use tonic::Streaming;
 
+use super::keygen::NewSecrets;
 use crate::cli::ClientContext;
 use crate::exit::usage;
-use crate::out::OutputFormat;
+use crate::out::{OutputFormat, note};
 use crate::page::{Cell, Tone};
 use crate::settings::{Layer, Settings};
 use crate::wire;
@@ -35,6 +36,12 @@ pub struct InitArgs {
     /// Its data directory, which must be new or empty.
     #[arg(long, env = "EVERMINT_DATA_DIR", value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    /// Also create a key-encryption key in this new file, as `evermint keygen` does.
+    #[arg(long, value_name = "FILE")]
+    kek_out: Option<PathBuf>,
+    /// Also create an admin token in this new file, for --admin-token-file.
+    #[arg(long, value_name = "FILE")]
+    admin_token_out: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -124,7 +131,18 @@ async fn copy(mut pieces: Streaming<v1::BackupResponse>, to: &mut impl Write) ->
 /// Creates a new, empty cluster.
 pub(super) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
     let settings = settings(args.config.as_deref(), args.data_dir)?;
+    let mut secrets = NewSecrets::default();
+    for path in args.kek_out.iter().chain(&args.admin_token_out) {
+        secrets.create(path)?;
+    }
     wire::restart::init(&settings).await?;
+    secrets.keep();
+    if let Some(kek) = &args.kek_out {
+        note(&format!(
+            "keep a copy of {}: without it, no secret in the cluster can be decrypted",
+            kek.display()
+        ));
+    }
     let dir = &settings.data_dir;
     let text = format!(
         "new cluster of one replica in {}: start it with `evermint serve`",

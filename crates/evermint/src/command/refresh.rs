@@ -362,6 +362,9 @@ async fn await_mint(
     view.refresh = newest;
     view.outcome = Some(end.into());
     client.out.report(&end.told(&view.name(), wait), &view)?;
+    if view.revocations.iter().any(revocation::has_failed) {
+        return Ok(ExitCode::FAILURE);
+    }
     Ok(end.code())
 }
 

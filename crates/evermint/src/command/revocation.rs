@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::erasure::ErasureArgs;
 use crate::cli::ClientContext;
 use crate::duration::Time;
-use crate::exit::NO_OUTCOME;
+use crate::exit::{NO_OUTCOME, advised};
 use crate::view::Deletions;
 
 /// Interval between checks.
@@ -52,13 +52,18 @@ impl CleanupArgs {
         client.out.show(&done)?;
         self.erasure.wait(&done, client).await?;
         let revocations = done.deletions.iter().flat_map(|d| &d.revocations);
-        let has = |state| revocations.clone().any(|r| r.state() == state);
         Ok(match self.wait {
-            Some(_) if has(State::NotRevoked) => ExitCode::FAILURE,
-            Some(_) if has(State::Open) => ExitCode::from(NO_OUTCOME),
+            Some(_) if revocations.clone().any(has_failed) => ExitCode::FAILURE,
+            Some(_) if revocations.clone().any(|r| r.state() == State::Open) => {
+                ExitCode::from(NO_OUTCOME)
+            }
             Some(_) | None => ExitCode::SUCCESS,
         })
     }
+}
+
+pub(super) fn has_failed(revocation: &v1::Revocation) -> bool {
+    revocation.state() == State::NotRevoked
 }
 
 /// Returns the revocations that the command at `position` requested: when all of them have ended, when no try
@@ -80,6 +85,12 @@ pub(super) async fn ended(
         if (is_behind || answer.revocations.iter().any(is_awaited)) && !left.is_zero() {
             tokio::time::sleep(POLL_INTERVAL.min(left)).await;
             continue;
+        }
+        if is_behind && !bound.is_zero() {
+            return Err(advised(
+                "the revocation was requested, but the gateway that answers does not know its outcome yet",
+                "`evermint provider refresh revocations`",
+            ));
         }
         return Ok(answer.revocations);
     }

@@ -53,7 +53,7 @@ pub enum SandboxCommand {
     Watch(WatchArgs),
     /// Create a token for a sandbox, which can read only its own bundle with it.
     Token(token::IssueArgs),
-    /// Make all existing tokens of a sandbox invalid.
+    /// Make all existing tokens of a sandbox invalid, also identity tokens of its platform.
     Revoke {
         /// The sandbox's name.
         sandbox: String,
@@ -73,6 +73,10 @@ pub struct SandboxCreateArgs {
     /// A required claim of identity tokens; a * at the end of its value matches any rest (repeatable).
     #[arg(long, requires = "issuer", value_parser = claim, value_name = "CLAIM=VALUE")]
     claim: Vec<(String, String)>,
+    /// Accept identity tokens only in requests that name this workspace. Needed if another workspace accepts
+    /// the same tokens.
+    #[arg(long, requires = "issuer")]
+    require_workspace: bool,
     /// Required audience of identity tokens.
     #[arg(long, requires = "issuer", value_name = "AUDIENCE")]
     audience: Option<String>,
@@ -159,6 +163,7 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
             issuer,
             audience: args.audience.unwrap_or_default(),
             claims,
+            require_workspace: args.require_workspace,
         }),
     };
     let answer = client.gateways.write(request).await?;

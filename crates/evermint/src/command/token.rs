@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::cli::ClientContext;
 use crate::duration::Time;
+use crate::gateways::{ClientArgs, Gateways};
 use crate::input;
 use crate::view::token::IssuedToken;
 
@@ -41,6 +42,22 @@ pub(super) async fn issue(args: IssueArgs, client: &ClientContext) -> Result<()>
     let answer = client.gateways.write(request).await?;
     let token = IssuedToken::new(sandbox, answer.token, answer.expires_at_ms, args.out)?;
     client.out.show(&token)
+}
+
+/// A token for an agent that an operator starts without one. The agent keeps only this token, and never uses the
+/// operator's. `None` without the operator's token, or if it gives none: the cluster may need no login.
+pub(super) async fn for_agent(sandbox: &str, operator: &ClientArgs) -> Option<String> {
+    operator.admin_token_file.as_ref()?;
+    let request = v1::IssueSandboxTokenRequest {
+        workspace: operator.workspace.clone(),
+        sandbox: sandbox.to_owned(),
+        ..Default::default()
+    };
+    let issued = async { Gateways::new(operator)?.write(request).await }.await;
+    let issued = issued.inspect_err(|error| {
+        tracing::warn!("cannot get a token for the sandbox with --admin-token-file: {error:#}");
+    });
+    issued.ok().map(|answer| answer.token)
 }
 
 pub(super) async fn revoke(sandbox: String, client: &ClientContext) -> Result<()> {

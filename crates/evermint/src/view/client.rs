@@ -37,7 +37,11 @@ pub(super) fn identity(login: &v1::IdentityLogin) -> String {
     let claims = login.claims.iter();
     let claims = claims.map(|(claim, value)| format!("{claim}={value}"));
     let claims = claims.collect::<Vec<_>>().join(", ");
-    format!("identity token of {}: {claims}", login.issuer)
+    let condition = match login.require_workspace {
+        true => "; requests have to name the workspace",
+        false => "",
+    };
+    format!("identity token of {}: {claims}{condition}", login.issuer)
 }
 
 /// The answer of `client create`, `get` and `rotate`. It is not `Debug`, because it may contain the secret.

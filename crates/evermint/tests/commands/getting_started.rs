@@ -54,8 +54,10 @@ async fn the_first_steps_lead_to_a_live_token() {
         .stderr(log)
         .spawn();
     let _serving = Serving(serving.unwrap());
+    let (login, _) = steps[0].split_once('\n').expect("a line");
+    assert!(login.starts_with("export "), "{login}");
     let ready = "until evermint cluster status && evermint provider list; do sleep 0.2; done";
-    let wait = format!("timeout 60 sh -c '{ready}'");
+    let wait = format!("{login}; timeout 60 sh -c '{ready}'");
     let ready = ran(shell(dir.path(), &environment).args(["-c", &wait]), "");
     assert_eq!(ready.code, Some(0), "{ready:#?}");
 
@@ -67,12 +69,49 @@ async fn the_first_steps_lead_to_a_live_token() {
         assert!(done.out.contains(words), "{words}: {done:#?}\n{log}");
     }
 
-    let reveal = "evermint sandbox bundle agent-1 --reveal -o json";
-    let bundle = ran(shell(dir.path(), &environment).args(["-ec", reveal]), "");
+    // The program under the agent has no login, and the replica answers nobody without one.
+    let program = format!("env; evermint --gateway http://{api} sandbox bundle agent-1 --reveal");
+    let run = format!("{login}; evermint agent run --sandbox agent-1 -- sh -c '{program}'");
+    let run = ran(shell(dir.path(), &environment).args(["-ec", &run]), "");
+    assert!(run.err.contains("missing authorization header"), "{run:#?}");
+    assert!(run.out.contains("HTTPS_PROXY="), "{run:#?}");
+    let admin = std::fs::read_to_string(dir.path().join("admin-token")).unwrap();
+    for login in ["admin-token", admin.trim(), "EVERMINT_SANDBOX_TOKEN"] {
+        assert!(!run.out.contains(login), "{login}");
+    }
+
+    let reveal = format!("{login}; evermint sandbox bundle agent-1 --reveal -o json");
+    let bundle = ran(shell(dir.path(), &environment).args(["-ec", &reveal]), "");
     let bundle: serde_json::Value = serde_json::from_str(&bundle.out).expect("JSON");
     assert_eq!(bundle["problems"], serde_json::json!([]), "{bundle:#}");
     let token = &bundle["credentials"][0]["token"]["values"]["VERTEX_AI_TOKEN"];
     let token = token.as_str().unwrap_or_else(|| panic!("{bundle:#}"));
     assert!(issuer.handle().is_live(token), "{token}");
     issuer.shutdown().await;
+}
+
+#[test]
+fn an_init_that_fails_replaces_no_key_and_leaves_no_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let init = |more: &str| {
+        ran(
+            shell(dir.path(), &[]).args(["-c", &format!("evermint cluster init {more}")]),
+            "",
+        )
+        .code
+    };
+    assert_eq!(init("--kek-out kek --admin-token-out admin"), Some(0));
+    let read = |name: &str| std::fs::read(dir.path().join(name)).ok();
+    let (kek, admin) = (read("kek"), read("admin"));
+    assert_ne!(kek, admin);
+    assert_eq!(
+        init("--data-dir other --kek-out new --admin-token-out admin"),
+        Some(1)
+    );
+    assert_ne!(init("--kek-out new"), Some(0));
+    assert_eq!(
+        (read("kek"), read("admin"), read("new")),
+        (kek, admin, None)
+    );
+    assert!(!dir.path().join("other").exists());
 }

@@ -16,6 +16,7 @@ mod found;
 mod getting_started;
 mod grants;
 mod identity;
+mod login;
 mod logs;
 mod model_apis;
 mod openshell;

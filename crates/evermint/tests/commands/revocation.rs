@@ -140,6 +140,52 @@ async fn a_rotation_revokes_the_old_value_and_never_a_grant() {
     site.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_that_was_not_revoked_is_never_reported_as_revoked() {
+    let site = Site::start().await;
+    site.until(&["audit"], |ran| ran.out.contains("raise-feature-level"))
+        .await;
+    site.done(&["provider", "create", "crm", "--type=generic-oauth2"]);
+    let configure = |secret: &str, token_path: &str| {
+        site.run(&[
+            "provider",
+            "refresh-config",
+            "crm",
+            "--credential-key=CRM_TOKEN",
+            "--strategy=oauth2-client-credentials",
+            "--material=client_id=crm",
+            &format!("--token-url={}/{token_path}", site.issuer.url()),
+            &format!("--revoke-url={}/nowhere", site.issuer.url()),
+            &format!(
+                "--secret-material=client_secret=@{}",
+                site.write("secret", secret)
+            ),
+            "--wait=20s",
+        ])
+    };
+    assert_eq!(configure("crm-secret", "token").code, Some(0));
+    let rotated = site.run(&["provider", "rotate", "crm", "--revoke=1s", "--wait"]);
+    assert_eq!(rotated.code, Some(1), "{rotated:?}");
+
+    assert_ne!(configure("another-secret", "elsewhere").code, Some(0));
+    site.done(&["sandbox", "create", "box", "--provider=crm"]);
+    let delete = [
+        "provider",
+        "refresh",
+        "delete",
+        "crm",
+        "--credential-key=CRM_TOKEN",
+        "--revoke",
+        "--wait",
+    ];
+    let deleted = site.run(&delete);
+    assert_eq!(deleted.code, Some(1), "{deleted:?}");
+    assert!(deleted.out.contains("was not revoked"), "{deleted:?}");
+    let bundle = site.json(&["sandbox", "bundle", "box", "--reveal"]);
+    assert!(bundle["credentials"][0]["token"].is_null(), "{bundle:#}");
+    site.stop().await;
+}
+
 impl Site {
     /// The exit code of `--revoke` without a revocation endpoint.
     fn crm_without_revocation(&self) -> Option<i32> {

@@ -1,59 +1,32 @@
 //! Identifies the caller of each request: by the admin token, an OIDC token, a sandbox token or a
 //! client certificate.
 
-use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
-use aws_lc_rs::constant_time::verify_slices_are_equal;
 use axum::http::HeaderValue;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use evermint_core::admission::sha256;
+use evermint_core::id::Workspace;
 use evermint_core::secret::Secret;
 use evermint_tls::network;
 use tonic::Code;
 use tonic::transport::CertificateDer;
+use url::Url;
 use zeroize::Zeroizing;
 
+use crate::auth::admin_token::AdminToken;
 use crate::auth::caller::{AuthMethod, Caller, Operator};
 use crate::auth::certificate;
-use crate::auth::identity_token::{Issuers, issuer_of};
+use crate::auth::identity_token::issuer_of;
 use crate::auth::login_throttle::{LoginThrottle, TooMany};
 use crate::auth::oidc::OidcVerifier;
-use crate::auth::roles::{RoleRule, Roles};
+use crate::auth::roles::{Role, RoleRule, RoleTarget, Roles};
 use crate::auth::sandbox_token::{self, SandboxClaims, TokenError};
+use crate::auth::workload::{Issuers, Purpose, Wanted};
 use crate::error::{self, Error};
+use crate::reason::Reason;
 use crate::replica_state::ReplicaState;
-
-/// The digest of the admin token. Clones share it, so the token can change while the server runs.
-#[derive(Clone)]
-pub struct AdminToken(Arc<RwLock<[u8; 32]>>);
-
-impl AdminToken {
-    /// Hashes the token.
-    pub fn new(token: &Secret) -> Self {
-        Self(Arc::new(RwLock::new(sha256(token.expose()))))
-    }
-
-    /// Replaces the token. The old one is refused from now on.
-    pub fn replace(&self, token: &Secret) {
-        let mut digest = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        *digest = sha256(token.expose());
-    }
-
-    /// Compares in constant time.
-    fn matches(&self, token: &[u8]) -> bool {
-        let digest = *self.0.read().unwrap_or_else(PoisonError::into_inner);
-        verify_slices_are_equal(&digest, &sha256(token)).is_ok()
-    }
-}
-
-impl fmt::Debug for AdminToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("AdminToken(…)")
-    }
-}
 
 /// Credentials that a client presents.
 pub(crate) struct Credentials {
@@ -65,6 +38,8 @@ pub(crate) struct Credentials {
     pub(crate) certificates: Option<Arc<Vec<CertificateDer<'static>>>>,
     /// The client's address.
     pub(crate) address: Option<IpAddr>,
+    /// The host of a request without TLS, if DNS decides where this name leads.
+    pub(crate) dns_name: Option<String>,
 }
 
 impl Credentials {
@@ -72,6 +47,17 @@ impl Credentials {
     pub(super) fn bearer(&self) -> Option<&[u8]> {
         let header = self.authorization.as_ref()?;
         header.as_bytes().strip_prefix(b"Bearer ")
+    }
+
+    /// The bearer token, if it claims to come from an OpenID provider or a platform, and not from this cluster.
+    pub(crate) fn external_token(&self) -> Option<&[u8]> {
+        let token = self.bearer()?;
+        (issuer_of(token)? != sandbox_token::ISSUER_AND_AUDIENCE).then_some(token)
+    }
+
+    /// The client's own certificate.
+    pub(super) fn certificate(&self) -> Option<&[u8]> {
+        Some(self.certificates.as_ref()?.first()?)
     }
 
     /// The id and the secret of a `Basic` header, if it is one
@@ -127,8 +113,12 @@ impl Authenticator {
     ///
     /// # Errors
     /// `UNAUTHENTICATED`; `RESOURCE_EXHAUSTED` if too many refusals are waiting.
-    pub(crate) async fn identify(&self, credentials: &Credentials) -> Result<Caller, Error> {
-        let identified = self.check(credentials).await;
+    pub(crate) async fn identify(
+        &self,
+        credentials: &Credentials,
+        wanted: &Wanted,
+    ) -> Result<Caller, Error> {
+        let identified = self.check(credentials, wanted).await;
         if credentials.authorization.is_none() {
             return identified;
         }
@@ -153,94 +143,135 @@ impl Authenticator {
 
     /// A token takes precedence over the certificate of the connection. An invalid token is refused
     /// even if the certificate is valid.
-    async fn check(&self, credentials: &Credentials) -> Result<Caller, Error> {
+    async fn check(&self, credentials: &Credentials, wanted: &Wanted) -> Result<Caller, Error> {
         if let Some(operator) = &credentials.operator {
             let caller = Caller::Operator(Arc::clone(operator));
             caller.check(&*self.replica.view)?;
             return Ok(caller);
         }
         if credentials.authorization.is_none() {
-            let chain = credentials.certificates.as_ref();
-            return self.check_certificate(chain.and_then(|c| c.first()).map(|c| &**c));
+            return self.check_certificate(credentials);
         }
         let token = credentials.bearer().ok_or_else(|| {
             error::unauthenticated("the authorization header is not a bearer token")
         })?;
         let admin = self.methods.admin.as_ref();
-        if admin.is_some_and(|admin| admin.matches(token)) {
+        if let Some(login) = admin.and_then(|admin| admin.log_in(token)) {
             return Ok(Caller::Operator(Arc::new(Operator {
                 subject: "admin".to_owned(),
                 method: AuthMethod::AdminToken,
                 roles: Roles::admin(),
                 scopes: None,
                 expires_at: None,
+                admin_token: Some(login),
             })));
         }
         if self.methods.is_empty() && !sandbox_token::is_jwt(token) {
-            return Ok(Caller::Anyone);
+            return self.anyone(credentials);
         }
         let replica = &self.replica;
         let mut claims = sandbox_token::verify(&replica.latest(), token);
-        let refused = match claims {
-            Some(_) => None,
-            None => match self.check_identity(token).await {
-                Some(Ok(claims)) => return Ok(Caller::Sandbox(claims)),
-                refused => refused.and_then(Result::err),
-            },
-        };
-        // An unknown signing key is either newer than this replica's state, or the OpenID provider's.
+        if claims.is_none() && credentials.external_token().is_some() {
+            return Box::pin(self.check_external(token, wanted, credentials.address)).await;
+        }
+        // An unknown signing key may be newer than this replica's state.
         if claims.is_none() && sandbox_token::has_unknown_key(&replica.latest(), token) {
-            match replica.catch_up().await {
-                Ok(()) => claims = sandbox_token::verify(&replica.latest(), token),
-                Err(error) if self.methods.oidc.is_none() => return Err(error),
-                Err(_) => {}
+            replica.catch_up().await?;
+            claims = sandbox_token::verify(&replica.latest(), token);
+        }
+        let claims = claims.ok_or_else(|| error::unauthenticated("invalid token"))?;
+        let certificate = credentials.certificate();
+        if !claims.fits(certificate) {
+            return Err(error::unauthenticated(
+                "the token works only with the client certificate that it was issued for",
+            ));
+        }
+        self.check_sandbox(claims.until_end_of(certificate)).await
+    }
+
+    /// Identifies an operator or a workload; one issuer can give tokens to both. The replica's settings come first: no
+    /// identity rule takes anything from an operator.
+    async fn check_external(
+        &self,
+        token: &[u8],
+        wanted: &Wanted,
+        from: Option<IpAddr>,
+    ) -> Result<Caller, Error> {
+        let (mut operator, mut refused) = (None, error::unauthenticated("invalid token"));
+        if let Some(oidc) = &self.methods.oidc {
+            match oidc.operator(token, self.replica.view.wall()).await {
+                Ok(verified) => operator = Some(Arc::new(verified)),
+                // Not a token for operators.
+                Err(error) if error.reason == Reason::Unauthenticated => refused = error,
+                Err(error) => return Err(error),
             }
         }
-        match (claims, &self.methods.oidc) {
-            (Some(claims), _) => {
-                let chain = credentials.certificates.as_ref();
-                if !claims.fits(chain.and_then(|c| c.first()).map(|c| &**c)) {
-                    return Err(error::unauthenticated(
-                        "the token works only with the client certificate that it was issued for",
-                    ));
-                }
-                self.check_sandbox(claims).await
+        let Some(operator) = operator else {
+            return self
+                .check_workload(token, wanted, from)
+                .await?
+                .ok_or(refused);
+        };
+        let workload = match as_workload(&operator, wanted) {
+            Some(wanted) => {
+                self.issuers
+                    .identify(&*self.replica.view, token, &wanted, from)
+                    .await
             }
-            (None, Some(oidc)) => match oidc.operator(token, replica.view.wall()).await {
-                Ok(operator) => Ok(Caller::Operator(Arc::new(operator))),
-                Err(error) => Err(refused.unwrap_or(error)),
-            },
-            (None, None) => Err(refused.unwrap_or_else(|| error::unauthenticated("invalid token"))),
+            None => Ok(None),
+        };
+        Ok(workload
+            .ok()
+            .flatten()
+            .unwrap_or(Caller::Operator(operator)))
+    }
+
+    /// Identifies a workload. Before a client is refused, the replica catches up with the leader: it may be new.
+    async fn check_workload(
+        &self,
+        token: &[u8],
+        wanted: &Wanted,
+        from: Option<IpAddr>,
+    ) -> Result<Option<Caller>, Error> {
+        let identify = || {
+            self.issuers
+                .identify(&*self.replica.view, token, wanted, from)
+        };
+        let mut found = identify().await;
+        let is_refused = found
+            .as_ref()
+            .map_or_else(|e| e.code() == Code::Unauthenticated, Option::is_none);
+        if is_refused && wanted.purpose == Purpose::Token {
+            self.replica.catch_up_if_possible().await?;
+            found = identify().await;
+        }
+        found
+    }
+
+    /// Admits a caller of a replica without authentication. A web page can let its own host name lead to this machine
+    /// (DNS rebinding), so the only DNS names allowed are those that the replicas advertise.
+    fn anyone(&self, credentials: &Credentials) -> Result<Caller, Error> {
+        let is_advertised = |name: &str| {
+            let state = self.replica.latest();
+            let mut urls = state
+                .replicas
+                .values()
+                .filter_map(|r| Url::parse(&r.api_address).ok());
+            urls.any(|url| url.host_str() == Some(name))
+        };
+        match credentials.dns_name.as_deref().is_none_or(is_advertised) {
+            true => Ok(Caller::Anyone),
+            false => Err(error::new(
+                Reason::ForeignSite,
+                "without a login, this replica answers only to localhost, an IP address or the host of \
+                 api_advertise; use one of them, or log in as a client",
+            )),
         }
     }
 
-    /// The sandbox that may log in with an identity token of its platform. `None` if no sandbox accepts tokens of the
-    /// issuer; it may also be the OpenID provider of operators.
-    async fn check_identity(&self, token: &[u8]) -> Option<Result<SandboxClaims, Error>> {
-        let issuer = issuer_of(token)?;
-        let state = self.replica.latest();
-        let sandboxes = state.sandboxes.values();
-        let sandboxes = sandboxes.filter_map(|s| Some((s.identity.as_ref()?, s)));
-        let sandboxes: Vec<_> = sandboxes.filter(|(i, _)| i.issuer == issuer).collect();
-        if sandboxes.is_empty() {
-            return None;
-        }
-        let now = self.replica.view.wall();
-        let accepting = self.issuers.accepting(token, sandboxes, now).await;
-        Some(accepting.and_then(|(sandboxes, end)| match sandboxes[..] {
-            [sandbox] => Ok(SandboxClaims::of_identity(sandbox, now, end)),
-            [] => Err(error::unauthenticated(
-                "the claims of the identity token do not match those of any sandbox",
-            )),
-            [..] => Err(error::unauthenticated(
-                "several sandboxes accept this identity token; give them different claims",
-            )),
-        }))
-    }
-
-    fn check_certificate(&self, certificate: Option<&[u8]>) -> Result<Caller, Error> {
-        match (&self.methods.certificates, certificate) {
-            _ if self.methods.is_empty() => Ok(Caller::Anyone),
+    fn check_certificate(&self, credentials: &Credentials) -> Result<Caller, Error> {
+        match (&self.methods.certificates, credentials.certificate()) {
+            _ if self.methods.is_empty() => self.anyone(credentials),
             (Some(rules), Some(der)) => {
                 let operator = certificate::operator(der, rules).ok_or_else(|| {
                     error::unauthenticated("the client certificate contains no name")
@@ -268,13 +299,24 @@ impl Authenticator {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn debug_output_does_not_contain_the_admin_token() {
-        let token = AdminToken::new(&Secret::from("hunter2"));
-        assert_eq!(format!("{token:?}"), "AdminToken(…)");
+/// The identity rules that apply to a token of the operators' OpenID provider; `None` if none do. The bearer of a role
+/// meets only those of the workspace whose tokens it asks for, and only if its role does not allow that.
+fn as_workload(operator: &Operator, wanted: &Wanted) -> Option<Wanted> {
+    if wanted.purpose == Purpose::Other {
+        return None;
     }
+    if wanted.client_id.is_some() || !operator.roles.hold(Role::Reader, &RoleTarget::Anywhere) {
+        return Some(wanted.clone());
+    }
+    let workspace = wanted
+        .workspace
+        .clone()
+        .unwrap_or_else(Workspace::default_workspace);
+    let may_read = operator
+        .roles
+        .hold(Role::Editor, &RoleTarget::from(&workspace));
+    (!may_read).then(|| Wanted {
+        workspace: Some(workspace),
+        ..wanted.clone()
+    })
 }

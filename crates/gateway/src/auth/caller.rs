@@ -7,15 +7,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::audit::{Origin, TEXT_MAX};
-use evermint_core::client::OAuthClient;
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
 use evermint_core::time::UnixMs;
 
+use crate::auth::admin_token::AdminLogin;
+use crate::auth::client_session::ClientSession;
 use crate::auth::roles::{Role, RoleTarget, Roles};
 use crate::auth::sandbox_token::{SandboxClaims, TokenError};
 use crate::error::{self, Error};
 use crate::reason::Reason;
+
+/// Longest time until a stream or a wait notices that its login was revoked. Thousands of watches wake this often.
+const LOGIN_CHECK: Duration = Duration::from_secs(2);
 
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,7 +31,7 @@ pub enum Caller {
     /// A caller that may read only its own bundle.
     Sandbox(SandboxClaims),
     /// An OAuth client, which reads tokens and nothing else.
-    Client(Arc<OAuthClient>),
+    Client(ClientSession),
 }
 
 impl fmt::Display for Caller {
@@ -55,6 +59,8 @@ pub struct Operator {
     pub scopes: Option<BTreeSet<String>>,
     /// When its token or certificate expires. The admin token does not expire.
     pub expires_at: Option<UnixMs>,
+    /// The admin token, if it logged in with that.
+    pub admin_token: Option<AdminLogin>,
 }
 
 /// How an operator authenticates.
@@ -86,21 +92,35 @@ impl Caller {
                 claims.check(&state, now)?;
                 Some(claims.remaining(&state, now))
             }
-            Self::Operator(operator) => operator.expires_at.map(|end| end.since(view.wall())),
-            Self::Client(client) => {
-                let (state, now) = (view.state(), view.now());
-                let current = state.clients.get(&client.id);
-                // A new secret may have replaced the one that the client used.
-                if current.is_none_or(|c| c.config.login != client.config.login) {
-                    return Err(TokenError::Revoked.into());
+            Self::Operator(operator) => {
+                if operator
+                    .admin_token
+                    .as_ref()
+                    .is_some_and(AdminLogin::has_ended)
+                {
+                    return Err(error::new(
+                        Reason::TokenRevoked,
+                        "the admin token was replaced",
+                    ));
                 }
-                client.config.expires_at.map(|end| end.since(now))
+                operator.expires_at.map(|end| end.since(view.wall()))
             }
+            Self::Client(client) => client.remaining(view)?,
             Self::Anyone => None,
         };
         match left {
             Some(Duration::ZERO) => Err(TokenError::Expired.into()),
             left => Ok(left),
+        }
+    }
+
+    /// Waits until the login ends, and returns why.
+    pub(crate) async fn ended(&self, view: &dyn StateView) -> Error {
+        loop {
+            match self.check(view) {
+                Ok(left) => tokio::time::sleep(left.unwrap_or(LOGIN_CHECK).min(LOGIN_CHECK)).await,
+                Err(error) => return error,
+            }
         }
     }
 }

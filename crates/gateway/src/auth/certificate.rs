@@ -39,6 +39,7 @@ pub(crate) fn operator(der: &[u8], rules: &[RoleRule]) -> Option<Operator> {
         roles: Roles::granted(rules, &names),
         scopes: None,
         expires_at: Some(expires_at),
+        admin_token: None,
     })
 }
 

@@ -1,21 +1,21 @@
 //! Identifies OAuth clients: by a secret, a signed token, a certificate, or the identity token of their
 //! platform.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use evermint_core::client::{ClientAuthMethod, IdentityRule, OAuthClient};
-use evermint_core::id::{ClientId, Workspace};
+use evermint_core::client::{ClientAuthMethod, ClientSecret, OAuthClient};
+use evermint_core::id::ClientId;
 use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use tonic::Code;
 
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::Caller;
-use crate::auth::certificate;
-use crate::auth::identity_token::{self, Expected, LEEWAY, issuer_of};
-use crate::auth::jwks::PublicKey;
+use crate::auth::client_session::{ClientSession, Proof};
+use crate::auth::workload::{Purpose, Wanted};
+use crate::auth::{assertion, certificate, identity_token};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 
 /// The path of the token endpoint.
 pub(crate) const TOKEN_PATH: &str = "/oauth2/token";
@@ -31,13 +31,8 @@ pub(crate) enum ClientLogin {
     /// The certificate of the connection
     /// ([RFC 8705 §2.1](https://www.rfc-editor.org/rfc/rfc8705#section-2.1)).
     Certificate { id: String },
-    /// The identity token of the client's platform. `id` and `workspace` choose among clients that
-    /// accept it.
-    Identity {
-        id: Option<String>,
-        workspace: Option<Workspace>,
-        token: Secret,
-    },
+    /// The identity token of the client's platform. `id` chooses among clients that accept it.
+    Identity { id: Option<String>, token: Secret },
 }
 
 impl Authenticator {
@@ -51,52 +46,26 @@ impl Authenticator {
         login: &ClientLogin,
         connection: &Credentials,
     ) -> Result<Caller, Error> {
-        let client = self.check_client(login, connection).await;
-        let caller = client.map(Caller::Client);
+        let caller = self.check_client(login, connection).await;
         self.delay_refusal(caller, connection.address).await
     }
 
-    /// Identifies a reader of tokens: a client by its secret or by the identity token of its platform, and
-    /// others as for gRPC. `id` and `workspace` choose among clients that accept the same token.
+    /// Identifies a reader of tokens: a client by its secret, and others as for gRPC.
     ///
     /// # Errors
     /// See [`identify_client`](Self::identify_client).
     pub(crate) async fn identify_reader(
         &self,
         connection: &Credentials,
-        id: Option<String>,
-        workspace: Option<Workspace>,
+        wanted: &Wanted,
     ) -> Result<Caller, Error> {
-        if let Some((id, secret)) = connection.basic()? {
-            let login = ClientLogin::Secret { id, secret };
-            return self.identify_client(&login, connection).await;
+        match connection.basic()? {
+            Some((id, secret)) => {
+                self.identify_client(&ClientLogin::Secret { id, secret }, connection)
+                    .await
+            }
+            None => self.identify(connection, wanted).await,
         }
-        let token = connection.bearer().filter(|t| self.is_identity_token(t));
-        let Some(token) = token.map(Secret::new) else {
-            return self.identify(connection).await;
-        };
-        let login = ClientLogin::Identity {
-            id,
-            workspace,
-            token,
-        };
-        match self.check_client(&login, connection).await {
-            Ok(client) => Ok(Caller::Client(client)),
-            // The platform may also be the OpenID provider of operators.
-            Err(refused) => match self.identify(connection).await {
-                Err(error) if error.code() == Code::Unauthenticated => Err(refused),
-                identified => identified,
-            },
-        }
-    }
-
-    /// Whether a client accepts identity tokens of the issuer that the token names.
-    fn is_identity_token(&self, token: &[u8]) -> bool {
-        issuer_of(token).is_some_and(|issuer| {
-            let state = self.replica.latest();
-            let mut clients = state.clients.values();
-            clients.any(|client| identity(client).is_some_and(|i| i.issuer == issuer))
-        })
     }
 
     /// Before a client is refused, the replica catches up with the leader: the client or its secret may be new.
@@ -104,7 +73,7 @@ impl Authenticator {
         &self,
         login: &ClientLogin,
         connection: &Credentials,
-    ) -> Result<Arc<OAuthClient>, Error> {
+    ) -> Result<Caller, Error> {
         match self.find_client(login, connection).await {
             Err(refused) if refused.code() == Code::Unauthenticated => {
                 self.replica.catch_up_if_possible().await?;
@@ -118,133 +87,91 @@ impl Authenticator {
         &self,
         login: &ClientLogin,
         connection: &Credentials,
-    ) -> Result<Arc<OAuthClient>, Error> {
+    ) -> Result<Caller, Error> {
         let state = self.replica.latest();
-        let now = self.replica.now();
-        let client = match login {
+        let (now, from) = (self.replica.now(), connection.address);
+        let refused = || {
+            error::unauthenticated("unknown client, or a wrong, replaced or expired secret or key")
+        };
+        let (client, proof) = match login {
             ClientLogin::Secret { id, secret } => {
-                let client = find(&state, id);
-                client.filter(|client| client.has_secret(secret.expose(), now))
+                let client = find(&state, id).ok_or_else(refused)?;
+                let is_valid = client.has_secret(secret.expose(), now);
+                let digest = ClientSecret::new(secret.expose()).digest;
+                (client, is_valid.then_some(Proof::Secret(digest)))
             }
             ClientLogin::Certificate { id } => {
-                let client = find(&state, id);
-                client.filter(|client| self.has_certificate(client, connection))
+                let client = find(&state, id).ok_or_else(refused)?;
+                (client, self.certificate_of(client, connection))
             }
             ClientLogin::Assertion { id, token } => {
                 let named = id.clone();
                 let named = named.or_else(|| identity_token::unverified(token.expose(), "sub"));
                 let client = named.and_then(|id| find(&state, &id));
-                match client.as_ref().map(|client| &client.config.login) {
-                    Some(ClientAuthMethod::PublicKeys { .. }) => {
-                        client.filter(|client| self.has_signed(&state, client, token))
-                    }
-                    Some(ClientAuthMethod::Identity(_)) | None => {
-                        let id = id.as_deref();
-                        Some(Box::pin(self.of_identity(&state, id, None, token)).await?)
-                    }
-                    Some(ClientAuthMethod::Secrets(_) | ClientAuthMethod::Certificate(_)) => None,
+                match client.filter(|client| client.config.login.identity().is_none()) {
+                    Some(client) => (client, self.signature_of(&state, client, token)?),
+                    None => return Box::pin(self.of_identity(id.clone(), token, from)).await,
                 }
             }
-            ClientLogin::Identity {
-                id,
-                workspace,
-                token,
-            } => {
-                let (id, workspace) = (id.as_deref(), workspace.as_ref());
-                Some(Box::pin(self.of_identity(&state, id, workspace, token)).await?)
+            ClientLogin::Identity { id, token } => {
+                return Box::pin(self.of_identity(id.clone(), token, from)).await;
             }
         };
-        let client = client.ok_or_else(|| {
-            error::unauthenticated("unknown client, or a wrong, replaced or expired secret or key")
-        })?;
-        if client.is_expired(now) {
-            let message = "the client has expired; an operator has to create a new one";
-            return Err(error::new(Reason::ClientExpired, message.to_owned()));
-        }
-        if !client.is_allowed_from(connection.address) {
-            return Err(error::new(
-                Reason::NetworkNotAllowed,
-                "the client may not log in from this address; its networks are in `evermint client get`",
-            ));
-        }
-        Ok(client)
+        ClientSession::begin(Arc::clone(client), proof.ok_or_else(refused)?, from, now)
+            .map(Caller::Client)
     }
 
-    fn has_certificate(&self, client: &OAuthClient, connection: &Credentials) -> bool {
+    fn certificate_of(&self, client: &OAuthClient, connection: &Credentials) -> Option<Proof> {
         let ClientAuthMethod::Certificate(name) = &client.config.login else {
-            return false;
+            return None;
         };
-        let chain = connection.certificates.as_ref();
-        let names = chain.and_then(|chain| certificate::read(chain.first()?));
+        let (names, end) = certificate::read(connection.certificate()?)?;
         // TLS checked the expiry only when the connection was made.
-        names.is_some_and(|(names, end)| names.contains(name) && end > self.replica.view.wall())
+        (names.contains(name) && end > self.replica.view.wall()).then_some(Proof::Until(end))
     }
 
-    /// Whether the client signed `token` for this cluster.
-    fn has_signed(&self, state: &State, client: &OAuthClient, token: &Secret) -> bool {
+    /// The proof that the client signed `token` for this cluster.
+    fn signature_of(
+        &self,
+        state: &State,
+        client: &OAuthClient,
+        token: &Secret,
+    ) -> Result<Option<Proof>, Error> {
         let ClientAuthMethod::PublicKeys { keys, audience } = &client.config.login else {
-            return false;
+            return Ok(None);
         };
-        let id = client.id.to_string();
-        let expected = Expected {
-            issuer: id.clone(),
-            audiences: match audience {
-                Some(audience) => vec![audience.clone()],
-                None => own_addresses(state),
-            },
-            leeway: LEEWAY,
+        let audiences = match audience {
+            Some(audience) => vec![audience.clone()],
+            None => own_addresses(state),
         };
-        let (token, now) = (token.expose(), self.replica.view.wall());
-        let Ok(header) = jsonwebtoken::decode_header(token) else {
-            return false;
-        };
-        let mut keys = keys.iter().filter_map(|pem| PublicKey::from_pem(pem));
-        keys.any(|key| {
-            let claims = identity_token::verify(token, header.alg, &key, &expected, now);
-            claims.is_ok_and(|claims| claims.subject() == Some(&id))
-        })
+        let (id, now) = (client.id.to_string(), self.replica.view.wall());
+        let verified = assertion::verify(token.expose(), &id, keys, audiences, now)?;
+        Ok(verified.map(Proof::Assertion))
     }
 
     /// The client that accepts an identity token.
     async fn of_identity(
         &self,
-        state: &State,
-        id: Option<&str>,
-        workspace: Option<&Workspace>,
+        client_id: Option<String>,
         token: &Secret,
-    ) -> Result<Arc<OAuthClient>, Error> {
-        let is_meant = |client: &&Arc<OAuthClient>| {
-            workspace.is_none_or(|workspace| client.workspace == *workspace)
-                && id.is_none_or(|id| client.id.to_string() == id)
+        from: Option<IpAddr>,
+    ) -> Result<Caller, Error> {
+        let wanted = Wanted {
+            purpose: Purpose::OAuth,
+            workspace: None,
+            client_id,
         };
-        let clients = state.clients.values().filter(is_meant);
-        let clients = clients.filter_map(|client| Some((identity(client)?, client)));
-        let clients = clients.collect();
-        let now = self.replica.view.wall();
-        let accepting = self.issuers.accepting(token.expose(), clients, now).await?;
-        match accepting.0[..] {
-            [] => Err(error::unauthenticated(
-                "the claims of the identity token do not match those of any client",
-            )),
-            [client] => Ok(Arc::clone(client)),
-            [..] => Err(error::unauthenticated(
-                "several clients accept this identity token; name one of them with client_id",
-            )),
-        }
+        let found = self
+            .issuers
+            .identify(&*self.replica.view, token.expose(), &wanted, from);
+        found
+            .await?
+            .ok_or_else(|| error::unauthenticated("no login accepts this identity token"))
     }
 }
 
-fn find(state: &State, id: &str) -> Option<Arc<OAuthClient>> {
-    state.clients.get(&id.parse::<ClientId>().ok()?).cloned()
-}
-
-fn identity(client: &OAuthClient) -> Option<&IdentityRule> {
-    match &client.config.login {
-        ClientAuthMethod::Identity(identity) => Some(identity),
-        ClientAuthMethod::Secrets(_)
-        | ClientAuthMethod::PublicKeys { .. }
-        | ClientAuthMethod::Certificate(_) => None,
-    }
+fn find<'a>(state: &'a State, id: &str) -> Option<&'a Arc<OAuthClient>> {
+    state.clients.get(&id.parse::<ClientId>().ok()?)
 }
 
 /// The audiences of tokens for this cluster: the address of each replica, and its token endpoint. The

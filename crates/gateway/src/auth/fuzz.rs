@@ -51,6 +51,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             touched: Position(1),
             renewals: vec![],
             identity: None,
+            revoked_at: None,
         };
         let chain = RenewalChain {
             issued: now,

@@ -3,19 +3,15 @@
 //!
 //! Expiry is compared with real time, as the wall clocks of a majority of the replicas show it.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use evermint_core::client::{IdentityRule, matches};
-use evermint_core::time::UnixMs;
+use evermint_core::time::{UnixMs, millis};
 use jsonwebtoken::{Algorithm, Validation};
 use serde_json::{Map, Value};
 
 use crate::auth::jwks::{Keys, NoKey, PublicKey, RETRY_AFTER, is_allowed};
 use crate::auth::sandbox_token::TokenError;
 use crate::error::{self, Error};
-use crate::ports::Web;
 use crate::reason::Reason;
 
 /// Longest token in bytes; longer ones are not parsed.
@@ -23,12 +19,6 @@ const LENGTH_MAX: usize = 16 * 1024;
 
 /// Allowed difference between the clock of a platform and real time.
 pub(crate) const LEEWAY: Duration = Duration::from_secs(60);
-
-/// How often the keys of a platform are fetched while its tokens are used.
-const KEYS_TTL: Duration = Duration::from_secs(300);
-
-/// Most issuers of platforms whose keys are cached.
-const ISSUERS_MAX: usize = 256;
 
 /// The claims that a token must have.
 #[derive(Clone, Debug)]
@@ -51,6 +41,12 @@ impl VerifiedClaims {
     /// The claim `sub`.
     pub(crate) fn subject(&self) -> Option<&str> {
         self.all.get("sub")?.as_str()
+    }
+
+    /// When the token was issued, by `iat` or else by `nbf`.
+    pub(crate) fn issued_at(&self) -> Option<UnixMs> {
+        let seconds = self.all.get("iat").or(self.all.get("nbf"))?.as_f64()?;
+        Some(UnixMs(millis(Duration::try_from_secs_f64(seconds).ok()?)))
     }
 
     /// The values of a claim, which has a name or a path such as `realm_access.roles`. With `split`, a
@@ -89,67 +85,6 @@ impl Keys {
             }
         })?;
         verify(token, header.alg, &key, expected, now)
-    }
-}
-
-/// The issuers of the identity tokens of workloads. Clients name them.
-pub(crate) struct Issuers {
-    web: Arc<dyn Web>,
-    known: Mutex<BTreeMap<String, Arc<Keys>>>,
-}
-
-impl Issuers {
-    pub(crate) fn new(web: Arc<dyn Web>) -> Self {
-        Self {
-            web,
-            known: Mutex::default(),
-        }
-    }
-
-    /// Verifies the identity token of a workload. Returns the `candidates` that accept it, which are clients or sandboxes,
-    /// and its expiry.
-    ///
-    /// # Errors
-    /// See [`Keys::verify`]; also if no candidate accepts tokens of the issuer.
-    pub(crate) async fn accepting<T>(
-        &self,
-        token: &[u8],
-        mut candidates: Vec<(&IdentityRule, T)>,
-        now: UnixMs,
-    ) -> Result<(Vec<T>, UnixMs), Error> {
-        let unknown = || error::unauthenticated("no login accepts this identity token");
-        let issuer = issuer_of(token).ok_or_else(unknown)?;
-        candidates.retain(|(identity, _)| identity.issuer == issuer);
-        if candidates.is_empty() {
-            return Err(unknown());
-        }
-        let expected = Expected {
-            issuer,
-            audiences: candidates.iter().map(|c| c.0.audience.clone()).collect(),
-            leeway: LEEWAY,
-        };
-        let keys = self.keys(&expected.issuer);
-        keys.renew().await;
-        let claims = keys.verify(token, &expected, now).await?;
-        let given = claims.values("aud", false);
-        let has = |(claim, pattern): (&String, &String)| {
-            let values = claims.values(claim, false);
-            values.iter().any(|value| matches(pattern, value))
-        };
-        let accepting = candidates.into_iter().filter(|(identity, _)| {
-            given.contains(&identity.audience) && identity.claims.iter().all(has)
-        });
-        let accepting = accepting.map(|(_, candidate)| candidate).collect();
-        Ok((accepting, claims.expires_at))
-    }
-
-    fn keys(&self, name: &str) -> Arc<Keys> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= ISSUERS_MAX && !known.contains_key(name) {
-            known.clear();
-        }
-        let new = || Arc::new(Keys::new(Arc::clone(&self.web), name.to_owned(), KEYS_TTL));
-        Arc::clone(known.entry(name.to_owned()).or_insert_with(new))
     }
 }
 

@@ -97,6 +97,7 @@ impl OidcVerifier {
             roles: Roles::granted(&self.oidc.roles, &values),
             scopes: None,
             expires_at: Some(claims.expires_at),
+            admin_token: None,
         })
     }
 }

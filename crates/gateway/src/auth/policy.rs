@@ -64,6 +64,11 @@ impl MethodPolicy {
         self.path.starts_with("/grpc.reflection.")
     }
 
+    /// Whether its answer is a stream that does not check its caller's login itself, as a watch of a bundle does.
+    pub(crate) fn is_plain_stream(&self) -> bool {
+        self.is_interactive() || self.path == "/evermint.v1.Cluster/Backup"
+    }
+
     /// Whether operators change something or read secrets by it.
     pub(crate) fn is_sensitive(&self) -> bool {
         matches!(self.callers, AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) if role > Role::Reader)

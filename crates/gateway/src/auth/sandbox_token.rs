@@ -17,7 +17,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use crate::auth::certificate::Thumbprint;
+use crate::auth::certificate::{self, Thumbprint};
 use crate::error::{self, Error};
 use crate::reason::Reason;
 
@@ -30,7 +30,7 @@ pub(crate) const RENEWABLE: Duration = Duration::from_secs(30 * 24 * 3_600);
 /// Longest token in bytes; longer ones are not parsed.
 const LENGTH_MAX: usize = 4_096;
 /// Issuer and audience of every sandbox token.
-const ISSUER_AND_AUDIENCE: &str = "evermint";
+pub(super) const ISSUER_AND_AUDIENCE: &str = "evermint";
 
 /// The claims, as [RFC 7519 §4.1](https://www.rfc-editor.org/rfc/rfc7519#section-4.1) defines them;
 /// times in seconds.
@@ -100,14 +100,40 @@ pub(crate) struct Signed {
 
 impl SandboxClaims {
     /// The claims of an identity token that `sandbox` accepts, at the date `now`.
-    pub(crate) fn of_identity(sandbox: &Sandbox, now: UnixMs, expires_at: UnixMs) -> Self {
-        Self {
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if the sandbox's tokens were revoked, and this one is not known to be newer.
+    pub(crate) fn of_identity(
+        sandbox: &Sandbox,
+        now: UnixMs,
+        issued_at: Option<UnixMs>,
+        expires_at: UnixMs,
+    ) -> Result<Self, Error> {
+        if sandbox
+            .revoked_at
+            .is_some_and(|revoked| issued_at.is_none_or(|at| at <= revoked))
+        {
+            return Err(error::new(
+                Reason::TokenRevoked,
+                "the token was revoked; the sandbox needs an identity token whose iat is after `evermint sandbox revoke`",
+            ));
+        }
+        Ok(Self {
             sandbox: sandbox.id,
             epoch: sandbox.token_epoch,
             signed_at: now,
             expires_at,
             signed: None,
+        })
+    }
+
+    /// Lets the login end with the certificate that the token is bound to, if that is earlier.
+    pub(super) fn until_end_of(mut self, certificate: Option<&[u8]>) -> Self {
+        let is_bound = self.signed.is_some_and(|s| s.chain.certificate.is_some());
+        if let Some((_, end)) = certificate.filter(|_| is_bound).and_then(certificate::read) {
+            self.expires_at = self.expires_at.min(end);
         }
+        self
     }
 
     /// Whether the token may be used on a connection that presented `certificate`.
@@ -297,6 +323,7 @@ mod tests {
             touched: Position(1),
             renewals: vec![],
             identity: None,
+            revoked_at: None,
         }
     }
 

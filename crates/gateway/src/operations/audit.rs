@@ -140,6 +140,11 @@ impl About {
                 credential.provider == self.id && key.is_none_or(|key| *key == credential.key)
             }
             AuditEvent::Refused(_) => false,
+            AuditEvent::Change { command, object } if command == "read-token" => {
+                let mut words = object.split(' ');
+                words.next() == self.object.as_deref()
+                    && key.is_none_or(|key| words.next() == Some(key.as_str()))
+            }
             AuditEvent::Change { command, object } => match key {
                 Some(key) => {
                     let id = CredentialId {

@@ -76,6 +76,7 @@ impl Operations {
         self.record_read(&call.caller, &permit, sandbox.id).await?;
         // Checked after the bundle was read: the replica may have lost contact meanwhile.
         let staleness = self.replica.check_staleness()?;
+        call.caller.check(&*self.replica.view)?;
         let now = self.replica.now();
         let good_until = now + request.min_ttl;
         if !request.min_ttl.is_zero() {
@@ -304,6 +305,7 @@ impl BundleWatcher {
                 () = self.bundles.changed() => {}
                 () = tokio::time::sleep_until(wake) => {}
                 () = operations.shutdown.cancelled() => {}
+                _ = self.caller.ended(&*replica.view) => {}
             }
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::client::{
-    ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, OAuthClient,
+    ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, IdentityRule, OAuthClient,
 };
 use evermint_core::command::{Command, CreateClient, DeleteClient, RotateClientSecret};
 use evermint_core::id::{ClientId, CredentialKey, Name, Workspace};
@@ -18,6 +18,7 @@ use zeroize::Zeroizing;
 
 use super::{Operations, Written};
 use crate::auth::caller::Call;
+use crate::auth::identity_rules;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 
@@ -53,6 +54,8 @@ impl Operations {
         new: NewClient,
     ) -> Result<Written<ClientWithSecret>, Error> {
         let permit = call.require(Role::Editor, &new.workspace)?;
+        let rule = new.login.as_ref().and_then(ClientAuthMethod::identity);
+        self.check_identity_rule(call, &new.workspace, rule).await?;
         let mut credentials = Vec::with_capacity(new.credentials.len());
         for (provider, key) in new.credentials {
             let provider = self.find::<Provider>(&new.workspace, &provider).await?.id;
@@ -83,6 +86,19 @@ impl Operations {
             client: state.clients.get(&id).cloned(),
             secret,
         }))
+    }
+
+    /// Checks the identity rule of a new client or sandbox against those of other workspaces.
+    pub(super) async fn check_identity_rule(
+        &self,
+        call: &Call,
+        workspace: &Workspace,
+        rule: Option<&IdentityRule>,
+    ) -> Result<(), Error> {
+        let Some(rule) = rule else { return Ok(()) };
+        let state = self.replica.read(true).await?;
+        let edits = |other: &Workspace| call.require(Role::Editor, other).is_ok();
+        identity_rules::check_new(&state, workspace, rule, edits)
     }
 
     /// Creates a new secret for a client. The previous one stays valid for `keep_old`.

@@ -18,11 +18,13 @@ use evermint_core::secret::Secret;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 use evermint_seal::Context;
+use evermint_tls::network;
 use tokio::time::Instant;
 
 use super::Operations;
 use super::bundles::mint_early;
 use crate::auth::caller::{Call, Caller, Permit};
+use crate::auth::client_session::Proof;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::reason::Reason;
@@ -99,7 +101,7 @@ impl Operations {
     ) -> Result<LiveToken, Error> {
         let (found, permit) = self.current_credential(call, name).await?;
         let token = self.open_token(&found).await?;
-        self.record_token_read(call, &permit, &found).await?;
+        self.finish_read(call, &permit, &found).await?;
         Ok(token)
     }
 
@@ -121,16 +123,17 @@ impl Operations {
             let value = found.credential.value.as_ref();
             if value.is_some_and(|value| !known.is(value)) {
                 let token = self.open_token(&found).await?;
-                self.record_token_read(call, &permit, &found).await?;
+                self.finish_read(call, &permit, &found).await?;
                 return Ok(Some(token));
             }
-            // A token that expired while the request waits is an error, as in any other request.
-            if !self.wait_for_change(found.at, until).await {
-                return self.open_token(&found).await.map(|_| None);
-            }
-            // The login may have been revoked meanwhile: the client has to log in again.
+            let has_changed = Box::pin(self.wait_for_change(call, found.at, until)).await;
+            // The reader asks again, and has to log in for that.
             if call.caller.check(&*self.replica.view).is_err() {
                 return Ok(None);
+            }
+            // A token that expired while the request waits is an error, as in any other request.
+            if !has_changed {
+                return self.open_token(&found).await.map(|_| None);
             }
             found = self.readable_credential(call, name)?.0;
         }
@@ -273,7 +276,7 @@ impl Operations {
                     }
                 }
                 Err(EarlyMintRefusal::InProgress) if may_succeed(credential) => {
-                    if !self.wait_for_change(found.at, until).await {
+                    if !self.wait_for_change(call, found.at, until).await {
                         return Ok(found);
                     }
                 }
@@ -284,14 +287,15 @@ impl Operations {
         }
     }
 
-    /// Waits until this replica has applied more than `position`; `false` after `until`.
-    async fn wait_for_change(&self, position: Position, until: Instant) -> bool {
+    /// Waits until this replica has applied more than `position`; `false` after `until`, or when the login ends.
+    async fn wait_for_change(&self, call: &Call, position: Position, until: Instant) -> bool {
         let next = Position(position.0 + 1);
         let left = until.saturating_duration_since(Instant::now());
         let view = &self.replica.view;
         let changed = tokio::select! {
             changed = view.reached(next, left) => changed,
             () = self.shutdown.cancelled() => false,
+            _ = call.caller.ended(&**view) => false,
         };
         if changed {
             // Many commands are about other credentials.
@@ -300,13 +304,25 @@ impl Operations {
         changed
     }
 
-    /// Records that an operator read a live token.
-    async fn record_token_read(
+    /// The last step before a token is sent: checks that the login has outlasted all waits, and records the read.
+    async fn finish_read(
         self: &Arc<Self>,
         call: &Call,
         permit: &Permit,
         found: &ReadableCredential,
     ) -> Result<(), Error> {
+        call.caller.check(&*self.replica.view)?;
+        if let Caller::Client(client) = &call.caller {
+            if let Proof::Assertion(assertion) = client.proof {
+                Box::pin(self.use_assertion(permit, client.id, assertion)).await?;
+            }
+            let read = (
+                client.id,
+                found.credential.id.clone(),
+                call.from.map(network),
+            );
+            self.client_reads.count(read, permit, &found.provider);
+        }
         if !matches!(call.caller, Caller::Operator(_)) {
             return Ok(());
         }

@@ -4,8 +4,10 @@
 //! role on the object that it resolved, builds the command, and returns the result. No other module
 //! builds commands.
 
+mod assertions;
 pub(crate) mod audit;
 pub(crate) mod bundles;
+mod client_reads;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod dry_run;
@@ -63,6 +65,8 @@ pub(crate) struct Operations {
     pub(crate) bundles: Arc<BundleCache>,
     quotas: Bounds,
     dry_runs: Semaphore,
+    assertions: assertions::LocalAssertions,
+    client_reads: client_reads::ReadGroups,
     shutdown: CancellationToken,
 }
 
@@ -103,6 +107,8 @@ impl Operations {
             replica,
             quotas,
             dry_runs: Semaphore::new(DRY_RUNS_MAX),
+            assertions: assertions::LocalAssertions::default(),
+            client_reads: client_reads::ReadGroups::default(),
             shutdown,
         }
     }

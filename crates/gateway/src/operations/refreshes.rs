@@ -129,6 +129,7 @@ impl Operations {
             rotation = outcome => rotation,
             () = tokio::time::sleep(request.wait.min(WAIT_MAX)) => RotationOutcome::Due,
             () = self.shutdown.cancelled() => RotationOutcome::Due,
+            _ = call.caller.ended(&*self.replica.view) => RotationOutcome::Due,
         };
         Ok(Written {
             result: (rotation, credential),
@@ -187,7 +188,10 @@ impl Operations {
         let look_up = |state: &State| state.credentials.get(&id).cloned();
         let found = self.replica.find(look_up).await?;
         let credential = found.ok_or_else(|| error::not_found(Kind::Credential, &id.key))?;
-        self.dry_run(&credential, timeout, explain).await
+        tokio::select! {
+            result = self.dry_run(&credential, timeout, explain) => result,
+            ended = call.caller.ended(&*self.replica.view) => Err(ended),
+        }
     }
 
     /// The newest response of the issuer that this replica could not read, and its ticket.

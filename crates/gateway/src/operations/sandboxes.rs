@@ -35,6 +35,8 @@ impl Operations {
         identity: Option<IdentityRule>,
     ) -> Result<Written<Option<Arc<Sandbox>>>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
+        self.check_identity_rule(call, &workspace, identity.as_ref())
+            .await?;
         let mut ids = Vec::with_capacity(providers.len());
         for provider in providers {
             ids.push(self.find::<Provider>(&workspace, provider).await?.id);

@@ -22,6 +22,7 @@ use crate::auth::roles::{Role, RoleTarget};
 use crate::auth::sandbox_token::{self, LIFETIME, RenewalChain, SignedToken, TokenError};
 use crate::error::{self, Error};
 use crate::names;
+use crate::reason::Reason;
 
 /// Attempts to create the first signing key while other replicas do the same.
 const TRIES: usize = 3;
@@ -138,7 +139,16 @@ impl Operations {
         let permit = call.require(Role::Editor, workspace)?;
         let id = self.find::<Sandbox>(workspace, sandbox).await?.id;
         let command = Command::RevokeSandboxTokens(RevokeSandboxTokens { id });
-        self.propose(&permit, command).await
+        let written = self.propose(&permit, command).await?;
+        let sandbox = written.state.sandboxes.get(&id);
+        if sandbox.is_some_and(|s| s.identity.is_some() && s.revoked_at.is_none()) {
+            return Err(error::new(
+                Reason::FeatureLevel,
+                "the tokens that the cluster signed are revoked, but identity tokens work until all replicas \
+                 run the new version; repeat the command then, or delete the sandbox",
+            ));
+        }
+        Ok(written)
     }
 
     async fn sign_token(

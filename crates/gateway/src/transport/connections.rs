@@ -22,6 +22,9 @@ use tonic::transport::server::Connected;
 use crate::limits::bounds::Bounds;
 use crate::transport::routes::Routes;
 
+/// Bytes that a connection of HTTP/1.1 buffers, and so the limit of its headers. The longest token has half of it.
+const HTTP1_BUFFER_MAX: usize = 32 * 1024;
+
 /// Answers the requests of all connections until `shutdown`, and then those that are running.
 pub(crate) async fn serve<C>(
     incoming: impl Stream<Item = io::Result<C>>,
@@ -65,7 +68,10 @@ pub(crate) async fn serve<C>(
 fn server(bounds: &Bounds) -> Builder<TokioExecutor> {
     let mut server = Builder::new(TokioExecutor::new());
     // With a timer, hyper also limits the time in which a header has to arrive.
-    server.http1().timer(TokioTimer::new());
+    server
+        .http1()
+        .timer(TokioTimer::new())
+        .max_buf_size(HTTP1_BUFFER_MAX);
     server
         .http2()
         .timer(TokioTimer::new())

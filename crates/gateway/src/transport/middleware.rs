@@ -18,7 +18,8 @@ use tracing::Instrument as _;
 use crate::api::grpc::status;
 use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::{self, Call, Caller};
-use crate::auth::policy::{self, AllowedCallers, MethodPolicy};
+use crate::auth::policy::{self, AllowedCallers, MethodPolicy, RoleScope};
+use crate::auth::workload::{Purpose, Wanted};
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
@@ -27,10 +28,8 @@ use crate::ports::AuditExport;
 use crate::reason::Reason;
 use crate::transport::anonymous::{self, AnonymousRequests};
 use crate::transport::denied_calls::{DeniedCalls, is_denied};
-
-/// Length of the prefix of a message: a flag and the length
-/// ([gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#requests)).
-const FRAME: usize = 5;
+use crate::transport::message::{self, FRAME};
+use crate::transport::{browser, streams};
 
 /// The checks that every call passes.
 pub(crate) struct Middleware {
@@ -47,7 +46,7 @@ impl Middleware {
     /// Checks one call, and passes it to `service` if it is allowed.
     pub(crate) async fn handle<F>(
         &self,
-        request: Request,
+        mut request: Request,
         service: impl FnOnce(Request) -> F,
     ) -> Response
     where
@@ -59,7 +58,7 @@ impl Middleware {
         let started = Instant::now();
         let credentials = credentials(&request);
         let (from, replica) = (credentials.address, self.authenticator.replica.id());
-        let identified = self.identify(method, credentials).await;
+        let identified = self.identify(method, credentials, request.body_mut()).await;
         let caller = identified.as_ref().ok().map(|(_, caller)| caller.clone());
         let admitted = match identified {
             Ok((method, caller)) => {
@@ -91,18 +90,38 @@ impl Middleware {
             }
         }
         trace(path, code, started);
-        response
+        match caller
+            .filter(|_| code == Code::Ok && method.is_some_and(MethodPolicy::is_plain_stream))
+        {
+            Some(caller) => streams::until_logout(
+                response,
+                caller,
+                Arc::clone(&self.authenticator.replica.view),
+            ),
+            None => response,
+        }
     }
 
     async fn identify(
         &self,
         method: Option<&'static MethodPolicy>,
         credentials: Credentials,
+        body: &mut Body,
     ) -> Result<(&'static MethodPolicy, Caller), Error> {
         let method = method.ok_or_else(error::unimplemented)?;
+        let mut wanted = Wanted::default();
+        if method.place == RoleScope::Sandbox && credentials.external_token().is_some() {
+            // Which sandbox an identity token stands for depends on the workspace of the request.
+            let (max, time) = (anonymous::REQUEST_MAX, self.bounds.request_time);
+            let read = self.anonymous.read(std::mem::take(body), max, time).await?;
+            let state = self.authenticator.replica.latest();
+            wanted.purpose = Purpose::Bundle;
+            wanted.workspace = message::workspace_of_sandbox(&read, &state);
+            *body = Body::from(read);
+        }
         let caller = match method.callers {
             AllowedCallers::Anyone => Caller::Anyone,
-            _ => self.authenticator.identify(&credentials).await?,
+            _ => self.authenticator.identify(&credentials, &wanted).await?,
         };
         Ok((method, caller))
     }
@@ -126,7 +145,6 @@ impl Middleware {
             written.map_err(|problem| error::no_audit_record(&problem))?;
         }
         let (mut head, body) = request.into_parts();
-        head.extensions.insert(call);
         let time = self.bounds.request_time;
         let body = if method.callers == AllowedCallers::Anyone {
             Body::from(
@@ -137,8 +155,13 @@ impl Middleware {
         } else if method.is_interactive() {
             Body::new(Limited::new(body, anonymous::REQUEST_MAX))
         } else {
-            Body::from(read(body, self.bounds.request_bytes, time).await?)
+            let read = read(body, self.bounds.request_bytes, time).await?;
+            message::check_entries(&read)?;
+            // The login may have ended while the request arrived.
+            call.caller.check(&*self.authenticator.replica.view)?;
+            Body::from(read)
         };
+        head.extensions.insert(call);
         Ok(Request::from_parts(head, body))
     }
 
@@ -166,6 +189,11 @@ pub(super) fn credentials(request: &Request) -> Credentials {
         operator: request.extensions().get().cloned(),
         address: address.and_then(|tcp| Some(tcp.remote_addr()?.ip())),
         authorization: request.headers().get(header::AUTHORIZATION).cloned(),
+        // With TLS, the replica's certificate proves the name.
+        dns_name: connection
+            .is_none()
+            .then(|| browser::dns_name(request))
+            .flatten(),
         certificates: connection.and_then(TlsConnectInfo::peer_certs),
     }
 }

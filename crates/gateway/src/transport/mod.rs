@@ -1,9 +1,12 @@
 //! The middleware around every call, and health.
 
 pub(crate) mod anonymous;
+mod browser;
 pub(crate) mod connections;
 pub(crate) mod denied_calls;
 pub(crate) mod health;
 pub(crate) mod http;
+mod message;
 pub(crate) mod middleware;
 pub(crate) mod routes;
+mod streams;

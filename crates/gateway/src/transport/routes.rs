@@ -9,7 +9,7 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{self, Method, header};
+use axum::http::{self, Method, StatusCode, header};
 use axum::response::Response;
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -20,6 +20,7 @@ use crate::api::{self, oauth};
 use crate::auth::client::TOKEN_PATH;
 use crate::auth::policy;
 use crate::error;
+use crate::transport::browser;
 use crate::transport::http::HttpServer;
 
 type GrpcFuture = BoxFuture<'static, Result<http::Response<tonic::body::Body>, Infallible>>;
@@ -55,6 +56,9 @@ impl Routes {
 
     /// Each kind of request has its own future, so that none is as large as the largest.
     pub(crate) fn answer(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
+        if let Some(refused) = self.refuse_web_page(&request) {
+            return Box::pin(std::future::ready(refused));
+        }
         let path = request.uri().path();
         if path == TOKEN_PATH && request.method() == Method::POST {
             return Box::pin(oauth::token(State(Arc::clone(&self.server)), request));
@@ -70,6 +74,28 @@ impl Routes {
             let Ok(response) = answer.await;
             response
         })
+    }
+
+    /// The answer to a request of another origin, and to a gRPC call in a form that a page can send without CORS.
+    fn refuse_web_page(&self, request: &Request) -> Option<Response> {
+        let is_call = is_grpc(request) && request.method() == Method::POST;
+        let (status, error) = match browser::check_origin(request) {
+            Err(error) => (StatusCode::FORBIDDEN, error),
+            Ok(()) if !is_call && policy::method(request.uri().path()).is_some() => {
+                let error =
+                    error::invalid_field("content-type", "must be application/grpc, in a POST");
+                (StatusCode::UNSUPPORTED_MEDIA_TYPE, error)
+            }
+            Ok(()) => return None,
+        };
+        let refuse = |error: &error::Error| {
+            api::http::response::refuse(error, status, error.reason.as_str())
+        };
+        Some(
+            self.server
+                .begin("(web page)", request)
+                .end(Err(error), refuse),
+        )
     }
 
     async fn call(&self, request: Request) -> Response {

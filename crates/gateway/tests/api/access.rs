@@ -7,7 +7,7 @@ use std::sync::Arc;
 use evermint_core::secret::Secret;
 use evermint_gateway::CallerRole::{self, Admin, Editor, Known, Maintainer, Reader};
 use evermint_gateway::{
-    AdminToken, AllowedCallers, Config, METHODS, MethodPolicy, Oidc, REASON, RoleScope, Web,
+    AdminToken, AllowedCallers, Bounds, Config, METHODS, MethodPolicy, Oidc, REASON, RoleScope, Web,
 };
 use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet};
@@ -147,6 +147,7 @@ pub(crate) async fn guarded() -> (Harness, Signer) {
         "reader-a=reader@team-a",
         "maintainer-a=maintainer@team-a",
         "editor-a=editor@team-a",
+        "editor-b=editor@team-b",
         "reader-all=reader@*",
         "maintainer-all=maintainer@*",
         "editor-all=editor@*",
@@ -158,6 +159,11 @@ pub(crate) async fn guarded() -> (Harness, Signer) {
             roles: roles.iter().map(|rule| rule.parse().unwrap()).collect(),
             ..oidc()
         }),
+        // Tests try many logins that have to fail.
+        bounds: Bounds {
+            failed_logins_burst: 100_000,
+            ..Bounds::default()
+        },
         ..config()
     };
     let idp: Arc<dyn Web> = Idp::new(&[&signer]);

@@ -19,17 +19,17 @@ use serde_json::{Value, json};
 use crate::harness::{Harness, config, strings};
 use crate::idp::{ISSUER, Idp, Signer};
 
-const GRANT: (&str, &str) = ("grant_type", "client_credentials");
-const HOUR: Duration = Duration::from_secs(3_600);
+pub(crate) const GRANT: (&str, &str) = ("grant_type", "client_credentials");
+pub(crate) const HOUR: Duration = Duration::from_secs(3_600);
 
 /// A client with its secret.
-struct Created {
-    id: String,
-    secret: String,
+pub(crate) struct Created {
+    pub(crate) id: String,
+    pub(crate) secret: String,
 }
 
 /// A cluster with the live token `at-1` of `crm/CRM_TOKEN`.
-async fn start() -> (Harness, CredentialId) {
+pub(crate) async fn start() -> (Harness, CredentialId) {
     with_token(Harness::start().await, HOUR).await
 }
 
@@ -45,7 +45,7 @@ async fn with_token(harness: Harness, lifetime: Duration) -> (Harness, Credentia
     (harness, token)
 }
 
-fn request(name: &str) -> v1::CreateClientRequest {
+pub(crate) fn request(name: &str) -> v1::CreateClientRequest {
     v1::CreateClientRequest {
         name: name.to_owned(),
         credentials: vec!["crm/CRM_TOKEN".to_owned()],
@@ -53,7 +53,7 @@ fn request(name: &str) -> v1::CreateClientRequest {
     }
 }
 
-async fn create(harness: &Harness, request: v1::CreateClientRequest) -> Created {
+pub(crate) async fn create(harness: &Harness, request: v1::CreateClientRequest) -> Created {
     let created = harness.clients().create_client(request).await.unwrap();
     let created = created.into_inner();
     Created {
@@ -63,12 +63,13 @@ async fn create(harness: &Harness, request: v1::CreateClientRequest) -> Created 
 }
 
 pub(crate) fn http(harness: &Harness, method: Method, path: &str) -> RequestBuilder {
-    let client = reqwest::Client::builder().no_proxy().build().unwrap();
+    let builder = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+    let client = builder.build().unwrap();
     client.request(method, format!("http://{}{path}", harness.address))
 }
 
 /// Posts a form, with a basic login if one is given.
-async fn post(
+pub(crate) async fn post(
     harness: &Harness,
     basic: Option<&Created>,
     form: &[(&str, &str)],
@@ -352,7 +353,7 @@ async fn a_client_has_its_own_rate_limit() {
     );
 }
 
-const ASSERTION: (&str, &str) = (
+pub(crate) const ASSERTION: (&str, &str) = (
     "client_assertion_type",
     "urn:ietf:params:oauth:client-assertion-type:jwt-bearer",
 );
@@ -424,11 +425,11 @@ async fn a_client_logs_in_by_a_token_that_it_signs_for_this_cluster() {
     assert!(refused.message().contains("BEGIN PUBLIC KEY"), "{refused}");
 }
 
-const EXCHANGE: (&str, &str) = (
+pub(crate) const EXCHANGE: (&str, &str) = (
     "grant_type",
     "urn:ietf:params:oauth:grant-type:token-exchange",
 );
-const JWT: (&str, &str) = ("subject_token_type", "urn:ietf:params:oauth:token-type:jwt");
+pub(crate) const JWT: (&str, &str) = ("subject_token_type", "urn:ietf:params:oauth:token-type:jwt");
 
 /// The claims in the token of a Kubernetes pod.
 fn pod(service_account: &str) -> Value {
@@ -449,6 +450,7 @@ async fn a_workload_gets_a_token_for_its_identity_token() {
     let harness = Harness::with_web(config(), Arc::clone(&idp) as Arc<_>).await;
     let (harness, _) = with_token(harness, HOUR).await;
     let login = Login::Identity(v1::IdentityLogin {
+        require_workspace: false,
         issuer: ISSUER.to_owned(),
         audience: "evermint".to_owned(),
         claims: strings(&[
@@ -557,6 +559,7 @@ async fn the_platforms_of_the_documentation_are_matched_by_their_claims() {
         let harness = Harness::with_web(config(), Arc::clone(&idp) as Arc<_>).await;
         let (harness, _) = with_token(harness, HOUR).await;
         let login = Login::Identity(v1::IdentityLogin {
+            require_workspace: false,
             issuer: ISSUER.to_owned(),
             audience: "evermint".to_owned(),
             claims: strings(required),

@@ -20,9 +20,10 @@ use crate::access::guarded;
 use crate::calls::{answer, bearer};
 use crate::clients::http;
 use crate::harness::{Harness, client_credentials, credentials, strings};
-use crate::idp::claims;
+use crate::idp::{AUDIENCE, ISSUER, claims};
+use crate::workspaces::{A, B, Kind, PODS, Teams, Way, rule};
 
-const WORKSPACES: [&str; 2] = ["team-a", "team-b"];
+const WORKSPACES: [&str; 2] = [A, B];
 /// The part of the state that belongs to no workspace.
 const CLUSTER: &str = "the cluster";
 
@@ -209,6 +210,20 @@ const ACTS: &[Act] = &[
     }),
     act("Sandboxes/CreateSandbox", Editor, &[Change], |now| {
         sandbox(now, &format!("s{}", now.n))
+    }),
+    // A rule for the token of the admin, who has to stay the admin in all later calls.
+    act("Sandboxes/CreateSandbox", Editor, &[Change], |now| {
+        let identity = v1::IdentityLogin {
+            require_workspace: now.workspace == B,
+            ..rule(AUDIENCE, "realm_access.roles", "admin")
+        };
+        let request = v1::CreateSandboxRequest {
+            workspace: now.workspace(),
+            name: format!("s{}", now.n),
+            providers: vec!["p".to_owned()],
+            identity: Some(identity),
+        };
+        request.encode_to_vec()
     }),
     act("Sandboxes/DeleteSandbox", Editor, &[Change], |now| {
         named(now, "spare")
@@ -590,6 +605,125 @@ async fn a_call_changes_and_reveals_what_the_role_of_its_caller_allows_and_nothi
             restore(&harness, WORKSPACES[place]).await;
         }
     }
+}
+
+/// An editor changes the clients or sandboxes of its workspace at random. Returns what it tried.
+async fn change_identity_rules(
+    teams: &Teams,
+    workspace: &str,
+    mut roll: impl FnMut(usize) -> usize,
+) -> String {
+    let claims = [
+        ("sub", "s*"),
+        ("sub", "system:serviceaccount:a:*"),
+        ("sub", "system:serviceaccount:a:box"),
+        ("sub", "system:serviceaccount:b:box"),
+        ("kubernetes.io.namespace", "a"),
+        ("kubernetes.io.namespace", "b"),
+        ("iss", ISSUER),
+        ("sub", "alice"),
+    ];
+    let (kind, name) = (
+        [Kind::Client, Kind::Sandbox][roll(2)],
+        ["box", "other"][roll(2)],
+    );
+    let editor = teams.editor(workspace);
+    match roll(6) {
+        0 => {
+            let editor = bearer(&editor);
+            let path = format!(
+                "/evermint.v1.{}",
+                ["Clients/DeleteClient", "Sandboxes/DeleteSandbox"][kind as usize]
+            );
+            let request = v1::DeleteClientRequest {
+                workspace: workspace.to_owned(),
+                name: name.to_owned(),
+            };
+            let deleted = answer(
+                &teams.harness.channel,
+                &path,
+                Some(&editor),
+                request.encode_to_vec(),
+            );
+            deleted.await.unwrap();
+            format!("deletes {kind:?} {name}")
+        }
+        1 => format!("revokes {name}: {:?}", teams.revoke(workspace, name).await),
+        _ => {
+            let (claim, value) = claims[roll(claims.len())];
+            let rule = v1::IdentityLogin {
+                require_workspace: roll(4) == 0,
+                ..rule([PODS, AUDIENCE][roll(2)], claim, value)
+            };
+            let created = teams.create(&editor, (workspace, kind, name), rule.clone());
+            format!("creates {kind:?} {name} {rule:?}: {:?}", created.await)
+        }
+    }
+}
+
+#[tokio::test]
+async fn identity_rules_of_one_workspace_change_nothing_for_callers_of_another() {
+    let mut kept = 0;
+    for seed in 1..=12_u64 {
+        let mut state = seed;
+        // The generator of Knuth's MMIX.
+        let mut roll = |sides: usize| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            usize::try_from(state >> 33).unwrap() % sides
+        };
+        let teams = Teams::start().await;
+        let pods = [(PODS, "a"), (PODS, "b"), (AUDIENCE, "a")]
+            .map(|(audience, namespace)| teams.pod(audience, namespace));
+        let operators = ["editor-a", "editor-b", "admin"].map(|role| teams.operator(role));
+        let named = [None, Some(A), Some(B)].into_iter();
+        let ways = named.flat_map(|named| [Way::Get(named), Way::Bundle(named)]);
+        let of_pods = pods.iter().flat_map(|pod| {
+            ways.clone()
+                .chain([Way::Exchange])
+                .map(move |way| (pod, way))
+        });
+        let of_operators = operators
+            .iter()
+            .flat_map(|operator| ways.clone().map(move |way| (operator, way)));
+        let requests: Vec<_> = of_pods.chain(of_operators).collect();
+        let observe = || {
+            futures::future::join_all(
+                requests
+                    .iter()
+                    .map(|(token, way)| teams.served(token, *way)),
+            )
+        };
+
+        let (mut before, mut history) = (observe().await, Vec::new());
+        for _ in 0..12 {
+            let (own, other) = [(A, B), (B, A)][roll(2)];
+            history.push((own, change_identity_rules(&teams, own, &mut roll).await));
+            let after = observe().await;
+            for (n, (token, way)) in requests.iter().enumerate() {
+                let named = match *way {
+                    Way::Get(named) | Way::Bundle(named) => named,
+                    Way::Exchange => None,
+                };
+                let told = format!("seed {seed}, request {n}, {way:?}, after {history:#?}");
+                let is_operator = operators.contains(token);
+                if named == Some(other)
+                    || before[n] == Some(other)
+                    || is_operator && named.is_none()
+                {
+                    assert_eq!(after[n], before[n], "{told}");
+                    kept += usize::from(!is_operator && after[n].is_some());
+                }
+                assert!(
+                    named.is_none() || after[n].is_none() || after[n] == named,
+                    "{told}"
+                );
+            }
+            before = after;
+        }
+    }
+    assert!(kept > 100, "only {kept} answers to workloads were at stake");
 }
 
 #[test]

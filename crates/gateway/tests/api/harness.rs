@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::command::{Command, RaiseFeatureLevel};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
+use evermint_core::version::FEATURE_LEVEL;
 use evermint_gateway::testing::{FakeCluster, WantMaterial};
 use evermint_gateway::{Bounds, Config, LocalApi, Ports, ReadLimits, ServerError, Web, serve};
 use evermint_proto::v1;
@@ -50,6 +52,22 @@ impl Harness {
             ..cluster.ports_with(Arc::new(WantMaterial))
         };
         Self::over(cluster, ports, config).await
+    }
+
+    /// Starts another replica of the same cluster.
+    pub(crate) async fn beside(&self) -> Self {
+        Self::over(self.cluster.clone(), self.cluster.ports(), config()).await
+    }
+
+    /// Lets the cluster use all features of this version.
+    pub(crate) fn finish_upgrade(&self) {
+        let raise = RaiseFeatureLevel {
+            level: FEATURE_LEVEL,
+        };
+        self.cluster
+            .apply(Command::RaiseFeatureLevel(raise))
+            .outcome
+            .unwrap();
     }
 
     async fn over(cluster: FakeCluster, ports: Ports, config: Config) -> Self {

@@ -250,6 +250,7 @@ async fn a_sandbox_logs_in_with_the_identity_token_of_its_platform() {
         let create = v1::CreateSandboxRequest {
             name: name.to_owned(),
             identity: Some(v1::IdentityLogin {
+                require_workspace: false,
                 issuer: ISSUER.to_owned(),
                 audience: "evermint".to_owned(),
                 claims: strings(&[("sub", &format!("system:serviceaccount:{account}"))]),

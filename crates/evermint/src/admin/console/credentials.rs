@@ -342,6 +342,7 @@ mod tests {
             roles,
             scopes: None,
             expires_at: None,
+            admin_token: None,
         }));
         let own = Filter::default().find(&state, NOW, &reader);
         assert_eq!(names(&own), ["later", "endless"]);

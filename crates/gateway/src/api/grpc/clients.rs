@@ -13,6 +13,7 @@ use evermint_proto::v1::create_client_request::Login as NewLogin;
 use tonic::{Request, Response, Status};
 
 use super::{Services, duration, named, open, page};
+use crate::auth::identity_rules::check_issuer;
 use crate::auth::jwks::PublicKey;
 use crate::operations::clients::{ClientWithSecret, NewClient};
 use crate::validate::{RequestValidator, entry};
@@ -188,6 +189,11 @@ fn login(fields: &mut RequestValidator, given: NewLogin) -> ClientAuthMethod {
 pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) -> IdentityRule {
     let claims = given.claims;
     fields.text("identity.issuer", &given.issuer, limit::TEXT);
+    if let Err(problem) = check_issuer(&given.issuer)
+        && !fields.has("identity.issuer")
+    {
+        fields.problem("identity.issuer", problem);
+    }
     fields.text("identity.audience", &given.audience, limit::TEXT);
     fields.count("identity.claims", claims.len(), limit::CLAIMS);
     if claims.is_empty() {
@@ -207,6 +213,7 @@ pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) 
         issuer: given.issuer,
         audience: given.audience,
         claims,
+        require_workspace: given.require_workspace,
     }
 }
 
@@ -215,6 +222,7 @@ pub(super) fn encode_identity(identity: &IdentityRule) -> v1::IdentityLogin {
         issuer: identity.issuer.clone(),
         audience: identity.audience.clone(),
         claims: identity.claims.clone(),
+        require_workspace: identity.require_workspace,
     }
 }
 

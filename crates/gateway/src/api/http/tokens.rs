@@ -17,6 +17,7 @@ use super::response;
 use crate::auth::caller::Caller;
 use crate::auth::policy::{self, AllowedCallers, MethodPolicy, RoleScope};
 use crate::auth::roles::Role;
+use crate::auth::workload::{Purpose, Wanted};
 use crate::error::{self, Error};
 use crate::operations::live_tokens::{Known, LiveToken, TokenName};
 use crate::transport::http::{Exchange, HttpServer};
@@ -109,9 +110,13 @@ async fn answer(
 
     let authenticator = exchange.authenticator();
     authenticator.replica.prepare_read().await?;
-    let (id, workspace) = (parameters.client_id, name.workspace.clone());
+    let wanted = Wanted {
+        purpose: Purpose::Token,
+        workspace: name.workspace.clone(),
+        client_id: parameters.client_id,
+    };
     let caller = authenticator
-        .identify_reader(&exchange.connection, id, workspace)
+        .identify_reader(&exchange.connection, &wanted)
         .await?;
     if !matches!(caller, Caller::Client(_)) {
         policy::check(&READ, &caller)?;

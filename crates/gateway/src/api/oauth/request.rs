@@ -200,7 +200,6 @@ fn subject(form: &Form) -> Result<ClientLogin, Error> {
     let token = form.get("subject_token").cloned();
     Ok(ClientLogin::Identity {
         id: form.text("client_id").map(str::to_owned),
-        workspace: None,
         token: token.ok_or_else(|| invalid_field("subject_token", "is missing"))?,
     })
 }

@@ -772,6 +772,7 @@ async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
             roles: Roles::admin(),
             scopes: None,
             expires_at,
+            admin_token: None,
         }))
     };
     // Between two heartbeats.
@@ -1026,6 +1027,7 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
         roles,
         scopes: None,
         expires_at: None,
+        admin_token: None,
     }));
     // The sandbox becomes known while the call runs, and is not in the workspace of the request.
     bench.cluster.hold();

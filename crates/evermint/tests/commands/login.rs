@@ -1,0 +1,160 @@
+//! A second `provider login` at another issuer, with two token endpoints that record what they receive.
+
+use std::io::{BufRead as _, BufReader, Read as _};
+use std::process::Stdio;
+use std::sync::{Arc, Mutex};
+
+use axum::Router;
+use axum::http::{HeaderMap, header};
+use axum::routing::post;
+use reqwest::Url;
+
+use crate::site::Site;
+
+/// A token endpoint that grants every request.
+struct Recorder {
+    name: &'static str,
+    url: String,
+    bodies: Arc<Mutex<Vec<String>>>,
+}
+
+impl Recorder {
+    async fn start(name: &'static str) -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let bodies = Arc::new(Mutex::new(Vec::new()));
+        let seen = Arc::clone(&bodies);
+        let token = move |headers: HeaderMap, body: String| {
+            assert!(
+                !headers.contains_key(header::AUTHORIZATION),
+                "secrets are in the body"
+            );
+            seen.lock().unwrap().push(body);
+            let tokens = serde_json::json!({
+                "access_token": format!("access-of-{name}"), "refresh_token": format!("refresh-of-{name}"),
+                "token_type": "Bearer", "expires_in": 3_600,
+            });
+            std::future::ready((
+                [(header::CONTENT_TYPE, "application/json")],
+                tokens.to_string(),
+            ))
+        };
+        let router = Router::new().route("/token", post(token));
+        tokio::spawn(async move { axum::serve(listener, router).await });
+        Self { name, url, bodies }
+    }
+
+    fn page(&self) -> String {
+        format!("--authorization-endpoint={}/auth", self.url)
+    }
+
+    fn token_url(&self) -> String {
+        format!("--token-url={}/token", self.url)
+    }
+
+    fn received(&self) -> String {
+        self.bodies.lock().unwrap().join("\n")
+    }
+
+    /// Runs the command, and returns to it as the browser does after a login here.
+    async fn log_in(&self, site: &Site, more: &[&str]) {
+        let (page, token_url) = (self.page(), self.token_url());
+        let login = [
+            "provider",
+            "login",
+            "crm",
+            "--no-browser",
+            "--timeout=1m",
+            &page,
+            &token_url,
+        ];
+        let mut command = site.command(&[&login[..], more].concat());
+        command.stdin(Stdio::null()).stdout(Stdio::null());
+        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
+        let (mut err, mut said) = (BufReader::new(child.stderr.take().unwrap()), String::new());
+        while !said.contains("log in at ") {
+            assert!(err.read_line(&mut said).unwrap() > 0, "{said}");
+        }
+        let page = Url::parse(said.split_once("log in at ").unwrap().1.trim()).unwrap();
+        let value = |name: &str| page.query_pairs().find(|(key, _)| key == name).unwrap().1;
+        let back = format!(
+            "{}?code=code-of-{}&state={}",
+            value("redirect_uri"),
+            self.name,
+            value("state")
+        );
+        let browser = reqwest::Client::builder().no_proxy().build().unwrap();
+        browser.get(back).send().await.unwrap();
+        err.read_to_string(&mut said).unwrap();
+        assert!(child.wait().unwrap().success(), "{said}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() {
+    let site = Site::start().await;
+    let (old, new, public) = (
+        Recorder::start("old").await,
+        Recorder::start("new").await,
+        Recorder::start("public").await,
+    );
+    let secret = |name: &str| {
+        format!(
+            "--credential=client_secret=@{}",
+            site.write(name, &format!("secret-of-{name}"))
+        )
+    };
+    let create = [
+        "--type=generic-oauth2",
+        "--credential-key=CRM_TOKEN",
+        "--config=client_id=crm",
+        &secret("old"),
+    ];
+    old.log_in(&site, &create).await;
+
+    for (half, missing) in [
+        (new.page(), "--token-url"),
+        (new.token_url(), "--authorization-endpoint"),
+    ] {
+        let refused = site.run(&[
+            "provider",
+            "login",
+            "crm",
+            "--no-browser",
+            "--timeout=1s",
+            &half,
+        ]);
+        assert_eq!(refused.code, Some(2), "{refused:?}");
+        assert!(refused.err.contains(missing), "{refused:?}");
+    }
+    new.log_in(&site, &[&secret("new")]).await;
+    public.log_in(&site, &[]).await;
+
+    for issuer in [&old, &new, &public] {
+        let (name, received) = (issuer.name, issuer.received());
+        assert!(received.contains(&format!("code-of-{name}")), "{received}");
+        assert_eq!(
+            received.contains("secret-of-"),
+            name != "public",
+            "{received}"
+        );
+        assert!(
+            received
+                .split("-of-")
+                .skip(1)
+                .all(|rest| rest.starts_with(name)),
+            "{received}"
+        );
+    }
+    let status = site.json(&["provider", "refresh", "status", "crm"]);
+    assert_eq!(
+        status["refreshes"][0]["token_url"],
+        format!("{}/token", public.url)
+    );
+    assert!(
+        site.done(&["provider", "get", "crm"])
+            .out
+            .contains(&format!("{}/auth", public.url))
+    );
+    site.stop().await;
+}

@@ -1,0 +1,86 @@
+//! The login of an OAuth client, and when it ends.
+
+use std::net::IpAddr;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::assertion::Assertion;
+use evermint_core::audit::AuditDigest;
+use evermint_core::client::{ClientAuthMethod, OAuthClient};
+use evermint_core::port::StateView;
+use evermint_core::time::UnixMs;
+
+use crate::auth::sandbox_token::TokenError;
+use crate::error::{self, Error};
+use crate::reason::Reason;
+
+/// An OAuth client that has logged in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientSession {
+    client: Arc<OAuthClient>,
+    pub(crate) proof: Proof,
+}
+
+/// What a client has presented.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    /// The secret with this digest.
+    Secret(AuditDigest),
+    /// A certificate or an identity token that expires at this date.
+    Until(UnixMs),
+    /// A token that it signed. The operation that answers has to use it up.
+    Assertion(Assertion),
+}
+
+impl ClientSession {
+    /// Admits a client whose proof is verified. `now` is the cluster clock.
+    ///
+    /// # Errors
+    /// `UNAUTHENTICATED` if it has expired; `PERMISSION_DENIED` from a network that it may not use.
+    pub(super) fn begin(
+        client: Arc<OAuthClient>,
+        proof: Proof,
+        from: Option<IpAddr>,
+        now: UnixMs,
+    ) -> Result<Self, Error> {
+        if client.is_expired(now) {
+            let message = "the client has expired; an operator has to create a new one";
+            return Err(error::new(Reason::ClientExpired, message));
+        }
+        if !client.is_allowed_from(from) {
+            return Err(error::new(
+                Reason::NetworkNotAllowed,
+                "the client may not log in from this address; its networks are in `evermint client get`",
+            ));
+        }
+        Ok(Self { client, proof })
+    }
+
+    /// The time until the client or its proof expires; `None` without an end.
+    pub(super) fn remaining(&self, view: &dyn StateView) -> Result<Option<Duration>, TokenError> {
+        let (state, now) = (view.state(), view.now());
+        let current = state.clients.get(&self.id).ok_or(TokenError::Revoked)?;
+        let of_proof = match (self.proof, &current.config.login) {
+            (Proof::Secret(digest), ClientAuthMethod::Secrets(secrets)) => {
+                let secret = secrets.iter().find(|secret| secret.digest == digest);
+                let end = secret.ok_or(TokenError::Revoked)?.expires_at;
+                end.map(|end| end.since(now))
+            }
+            (Proof::Secret(_), _) => return Err(TokenError::Revoked),
+            (Proof::Until(end) | Proof::Assertion(Assertion { end, .. }), _) => {
+                Some(end.since(view.wall()))
+            }
+        };
+        let of_client = current.config.expires_at.map(|end| end.since(now));
+        Ok(of_proof.into_iter().chain(of_client).min())
+    }
+}
+
+impl Deref for ClientSession {
+    type Target = OAuthClient;
+
+    fn deref(&self) -> &OAuthClient {
+        &self.client
+    }
+}

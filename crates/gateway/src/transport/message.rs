@@ -1,0 +1,84 @@
+//! Looks at the message of a gRPC request before its service decodes it.
+
+use evermint_core::id::{SandboxId, Workspace};
+use evermint_core::state::State;
+use prost::Message as _;
+use prost::encoding::{WireType, decode_key, decode_varint};
+
+use crate::error::{self, Error};
+
+/// Length of the prefix of a message: a flag and the length
+/// ([gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#requests)).
+pub(super) const FRAME: usize = 5;
+
+/// Most texts and inner messages of one request. An empty one has 2 bytes on the wire, and takes a hundred times as much
+/// once it is decoded and its problem is described.
+const ENTRIES_MAX: usize = 16_384;
+
+/// No request has lists or maps at a deeper level.
+const DEPTH_MAX: usize = 3;
+
+/// Refuses a request with more entries than any valid one has, without allocating.
+///
+/// # Errors
+/// `INVALID_ARGUMENT`.
+pub(super) fn check_entries(body: &[u8]) -> Result<(), Error> {
+    let mut entries = 0;
+    if body.len() > 2 * ENTRIES_MAX {
+        count_entries(&body[FRAME..], DEPTH_MAX, &mut entries);
+    }
+    if entries > ENTRIES_MAX {
+        let problem = format!("has more than {ENTRIES_MAX} entries in its lists and maps");
+        return Err(error::invalid_field("request", &problem));
+    }
+    Ok(())
+}
+
+/// Counts the length-delimited fields, up to the first malformed one. The wire format does not tell a text from a
+/// message; read as a message, a text has few such fields.
+fn count_entries(mut message: &[u8], depth: usize, entries: &mut usize) -> Option<()> {
+    while *entries <= ENTRIES_MAX && !message.is_empty() {
+        let (_, kind) = decode_key(&mut message).ok()?;
+        let length = match kind {
+            WireType::Varint => decode_varint(&mut message).ok().map(|_| 0)?,
+            WireType::LengthDelimited => usize::try_from(decode_varint(&mut message).ok()?).ok()?,
+            WireType::SixtyFourBit => 8,
+            WireType::ThirtyTwoBit => 4,
+            WireType::StartGroup | WireType::EndGroup => 0,
+        };
+        let (value, rest) = message.split_at_checked(length)?;
+        if kind == WireType::LengthDelimited {
+            *entries += 1;
+            if depth > 0 {
+                count_entries(value, depth - 1, entries);
+            }
+        }
+        message = rest;
+    }
+    Some(())
+}
+
+/// The fields that all requests of `evermint.v1.Bundles` begin with.
+#[derive(prost::Message)]
+struct AboutSandbox {
+    #[prost(string, tag = "1")]
+    sandbox: String,
+    #[prost(string, tag = "2")]
+    workspace: String,
+}
+
+/// The workspace that a request of `evermint.v1.Bundles` names, also by the id of a sandbox.
+pub(super) fn workspace_of_sandbox(body: &[u8], state: &State) -> Option<Workspace> {
+    let request = AboutSandbox::decode(body.get(FRAME..)?).ok()?;
+    let id = request.sandbox.parse::<SandboxId>().ok();
+    if let Some(sandbox) = id.and_then(|id| state.sandboxes.get(&id)) {
+        return Some(sandbox.workspace.clone());
+    }
+    let default = Workspace::default_workspace();
+    let workspace = request
+        .workspace
+        .parse()
+        .unwrap_or_else(|_| default.clone());
+    // A sandbox that asks for its own bundle without a name may send the default without meaning it.
+    (!request.sandbox.is_empty() || workspace != default).then_some(workspace)
+}
