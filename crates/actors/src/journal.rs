@@ -26,6 +26,8 @@ const MAGIC: &[u8; 7] = b"EVMINTJ";
 pub(crate) const ONE: u8 = b'1';
 /// A file with a list of entries.
 const MANY: u8 = b'2';
+/// The problem of a file with a valid checksum and another version.
+const NEWER: &str = "a newer version of Evermint wrote it";
 const SUFFIX: &str = "mint";
 
 /// Above this number of files, the entries of the oldest one move to the next one. So an entry that stays for days
@@ -77,6 +79,11 @@ pub enum JournalError {
         /// The error of the operating system.
         source: io::Error,
     },
+    /// A file has a format that this version does not know.
+    #[error(
+        "the mint journal {0} was written by a newer version of Evermint; keep it, and start that version or a later one"
+    )]
+    Newer(PathBuf),
     /// The journal is missing, or one of its files cannot be read. Its mint may have used up a refresh token, and
     /// no other replica knows that.
     #[error(
@@ -114,6 +121,7 @@ impl Journal {
         let dir = dir.into();
         let entries = load(&dir).map_err(|(path, problem)| match problem {
             JournalProblem::Io(source) => JournalError::Read { path, source },
+            JournalProblem::Damaged(NEWER) => JournalError::Newer(path),
             JournalProblem::Damaged(problem) => JournalError::Damaged { path, problem },
         })?;
         Ok(Self {
@@ -353,12 +361,13 @@ pub(crate) fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T
     let rest = bytes
         .strip_prefix(MAGIC)
         .ok_or("it is not a journal entry")?;
-    let rest = rest
-        .strip_prefix(&[version])
-        .ok_or("a newer version of Evermint wrote it")?;
+    let (found, rest) = rest.split_first().ok_or("it is too short")?;
     let (sum, body) = rest.split_first_chunk::<8>().ok_or("it is too short")?;
     if xxh3_64(body).to_be_bytes() != *sum {
         return Err("its checksum does not match");
+    }
+    if *found != version {
+        return Err(NEWER);
     }
     encoding::decode(body).map_err(|_| "it cannot be decoded")
 }

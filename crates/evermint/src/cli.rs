@@ -130,7 +130,8 @@ fn with_variable(arg: clap::Arg, prefix: &str) -> clap::Arg {
 pub fn command() -> clap::Command {
     let hidden = |arg: clap::Arg| {
         let is_setting = settings::NAMES.contains(&arg.get_id().as_str());
-        settings::describe(arg).hide(is_setting)
+        let is_hidden = is_setting || arg.is_hide_set();
+        settings::describe(arg).hide(is_hidden)
     };
     let agent_variables =
         |command: clap::Command| command.mut_args(|arg| with_variable(arg, "EVERMINT_AGENT_"));

@@ -18,11 +18,11 @@ use evermint_issuer::Running;
 use futures::future::OptionFuture;
 
 use crate::duration::Time;
-use crate::exit::usage;
 use crate::out::{self, note};
 use crate::page::Style;
 use crate::serve::Stop;
 use crate::settings::LOG_FILTER;
+use crate::settings::former::FormerDev;
 use cluster::DemoCluster;
 use keys::{Keyboard, Press};
 use model_calls::ModelCalls;
@@ -61,6 +61,8 @@ pub struct DevArgs {
     /// Run for this time (at least 30s), kill the leader after a third of it, and check the results.
     #[arg(long = "for", env = "EVERMINT_DEV_FOR", value_name = "TIME")]
     duration: Option<Time>,
+    #[command(flatten)]
+    former: FormerDev,
 }
 
 /// The end of a demonstration.
@@ -75,23 +77,34 @@ enum DemoOutcome {
 
 /// Runs the demonstration until a key, a signal or the end of its time.
 pub async fn run(args: DevArgs) -> Result<ExitCode> {
-    if args.duration.is_some_and(|time| time < FOR_MIN) {
-        return Err(usage(format!("--for must be at least {FOR_MIN}")));
+    let former = &args.former;
+    let duration = args.duration.or(former.once.then_some(FOR_MIN));
+    if duration.is_some_and(|time| time < FOR_MIN) {
+        note(&format!(
+            "warning: the checks need {FOR_MIN}, so it runs for that time"
+        ));
     }
-    let home = tempfile::Builder::new()
+    let duration = duration.map(|time| time.max(FOR_MIN));
+    if let Some(warning) = former.warning() {
+        note(&format!("warning: {warning}"));
+    }
+    let temporary = tempfile::Builder::new()
         .prefix("evermint-dev-")
         .tempdir()
         .context("cannot create a temporary directory")?;
-    log_to_file(&home.path().join("dev.log"))?;
+    let home = former.data.as_deref().unwrap_or(temporary.path());
+    std::fs::create_dir_all(home).with_context(|| format!("cannot create {}", home.display()))?;
+    let filter = former.log_filter.as_deref().unwrap_or(LOG_FILTER);
+    log_to_file(&home.join("dev.log"), filter)?;
     let mut stop = Stop::new()?;
     note("starting three replicas, a test issuer and an agent …");
     let started = tokio::select! {
-        started = Box::pin(Demo::start(home.path())) => started,
+        started = Box::pin(Demo::start(home, former.port_base())) => started,
         signal = stop.wait() => return Err(anyhow!("stopped by {signal} while starting")),
     };
     let outcome = match started {
         Ok(mut demo) => {
-            let outcome = Box::pin(demo.run(args.duration, &mut stop)).await;
+            let outcome = Box::pin(demo.run(duration, former.kill_leader_every, &mut stop)).await;
             note("stopping …");
             tokio::select! {
                 () = Box::pin(demo.shutdown()) => {}
@@ -101,10 +114,10 @@ pub async fn run(args: DevArgs) -> Result<ExitCode> {
         }
         Err(error) => Err(error),
     };
-    if matches!(outcome, Ok(DemoOutcome::Failed) | Err(_)) {
+    if matches!(outcome, Ok(DemoOutcome::Failed) | Err(_)) && former.data.is_none() {
         note(&format!(
             "data and dev.log are kept in {}",
-            home.keep().display()
+            temporary.keep().display()
         ));
     }
     Ok(match outcome? {
@@ -128,11 +141,12 @@ struct Demo {
 }
 
 impl Demo {
-    async fn start(home: &Path) -> Result<Self> {
+    async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
         let events = Events::new();
-        let cluster = DemoCluster::start(home).await?;
+        let was_used = home.join("kek").exists();
+        let cluster = DemoCluster::start(home, port_base).await?;
         let urls = cluster.urls();
-        let issuer = setup::start(&urls).await?;
+        let issuer = setup::start(&urls, was_used).await?;
         let calls = ModelCalls::start(&urls, home.join("agent")).await?;
         let console = cluster.members[0].console();
         Ok(Self {
@@ -147,10 +161,19 @@ impl Demo {
         })
     }
 
-    async fn run(&mut self, duration: Option<Time>, stop: &mut Stop) -> Result<DemoOutcome> {
+    async fn run(
+        &mut self,
+        duration: Option<Time>,
+        kill_every: Option<Time>,
+        stop: &mut Stop,
+    ) -> Result<DemoOutcome> {
         let begin = Instant::now();
         let end = duration.map(|time| begin + time.get());
-        let mut kill_at = duration.map(|time| begin + time.get() / 3);
+        let kill_every = kill_every.map(Time::get);
+        let kill_after = kill_every
+            .into_iter()
+            .chain(duration.map(|time| time.get() / 3));
+        let mut kill_at = kill_after.min().map(|time| begin + time);
         let is_terminal = Style::of_stdout().width.is_some();
         let mut keyboard = is_terminal.then(Keyboard::listen).flatten();
         out::write(&match is_terminal {
@@ -170,6 +193,7 @@ impl Demo {
             }
             if kill_at.take_if(|at| *at <= Instant::now()).is_some() {
                 self.kill_leader().await;
+                kill_at = kill_every.map(|every| Instant::now() + every);
             }
             self.cluster.restart_killed(DOWN).await?;
             self.update();
@@ -254,11 +278,11 @@ impl Demo {
     }
 }
 
-fn log_to_file(path: &Path) -> Result<()> {
+fn log_to_file(path: &Path, filter: &str) -> Result<()> {
     let file =
         std::fs::File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
     tracing_subscriber::fmt()
-        .with_env_filter(LOG_FILTER)
+        .with_env_filter(filter)
         .with_ansi(false)
         .with_writer(Mutex::new(file))
         .try_init()

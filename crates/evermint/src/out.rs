@@ -1,5 +1,7 @@
 //! Output of commands: text for people, or JSON or YAML for programs.
 
+mod former;
+
 use std::io::{ErrorKind, Write};
 
 use anyhow::{Context, Result};
@@ -39,7 +41,7 @@ impl OutputFormat {
     /// Shows one result, which `render` writes as text.
     pub fn show_as(self, answer: &impl Serialize, render: impl FnOnce(&mut Page)) -> Result<()> {
         write(&match self {
-            Self::Json => serde_json::to_string_pretty(answer)? + "\n",
+            Self::Json => json(answer, true)?,
             Self::Yaml => yaml(answer)?,
             Self::Table => text(render),
         })
@@ -62,16 +64,29 @@ impl OutputFormat {
     /// Shows one of many results: one line each in JSON, documents after `---` in YAML.
     pub fn show_next<T: Render + Serialize>(self, answer: &T) -> Result<()> {
         write(&match self {
-            Self::Json => serde_json::to_string(answer)? + "\n",
+            Self::Json => json(answer, false)?,
             Self::Yaml => format!("---\n{}", yaml(answer)?),
             Self::Table => text(|page| answer.render(page)),
         })
     }
 }
 
+/// The JSON form, with a line end. Fields are in the order of their type, unless former ones are added.
+fn json<T: Serialize>(answer: &T, is_pretty: bool) -> Result<String> {
+    let mut tree = serde_json::to_value(answer)?;
+    let text = match (former::add_fields(&mut tree), is_pretty) {
+        (true, true) => serde_json::to_string_pretty(&tree),
+        (true, false) => serde_json::to_string(&tree),
+        (false, true) => serde_json::to_string_pretty(answer),
+        (false, false) => serde_json::to_string(answer),
+    };
+    Ok(text? + "\n")
+}
+
 /// Converts the JSON form to YAML.
 fn yaml<T: Serialize>(answer: &T) -> Result<String> {
-    let tree = serde_json::to_value(answer)?;
+    let mut tree = serde_json::to_value(answer)?;
+    former::add_fields(&mut tree);
     Ok(serde_saphyr::to_string(&tree)?)
 }
 

@@ -50,6 +50,9 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
     #[cfg(feature = "failpoints")]
     tracing::warn!("{}", evermint_failpoint::MARK);
     let mut stop = Stop::new()?;
+    for warning in settings.former.warnings() {
+        tracing::warn!("{warning}");
+    }
     settings.check()?;
     memory::no_core_dumps()?;
     if settings.memory_lock {

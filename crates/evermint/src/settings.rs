@@ -5,6 +5,8 @@
 //! flag and `EVERMINT_API_LISTEN` in the environment. Only the file has [`FILE_ONLY`]. `deploy/evermint.toml` repeats
 //! names and defaults for people, and a test compares them.
 
+pub mod former;
+
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -20,6 +22,7 @@ use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::export_target::ExportTarget;
 use crate::input::read_file;
+use former::Former;
 
 /// The sections of the file: a key below `[api]` is the setting `api_…`.
 const SECTIONS: [&str; 15] = [
@@ -75,7 +78,8 @@ pub enum LogFormat {
 }
 
 /// Authentication between replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
 pub enum PeerTls {
     /// Mutual TLS by certificates that the cluster signs itself; replicas join by a token.
     BuiltIn,
@@ -100,17 +104,20 @@ macro_rules! settings {
         #[serde(deny_unknown_fields)]
         pub struct Layer {
             $($(#[$meta])* $name: Option<$type>,)*
+            #[command(flatten)]
+            #[serde(skip)]
+            former: Former,
         }
 
         impl Layer {
             /// Returns these settings, completed with those of `below`.
             fn over(self, below: Self) -> Self {
-                Self { $($name: self.$name.or(below.$name),)* }
+                Self { $($name: self.$name.or(below.$name),)* former: self.former.over(below.former) }
             }
 
             /// Returns these settings, completed with the defaults.
             fn resolve(self) -> Settings {
-                Settings { $($name: setting!(@resolve $kind self.$name, $default),)* }
+                Settings { $($name: setting!(@resolve $kind self.$name, $default),)* former: self.former }
             }
         }
 
@@ -119,6 +126,8 @@ macro_rules! settings {
         #[allow(missing_docs, reason = "documented as flags, in `settings!`")]
         pub struct Settings {
             $(pub $name: setting!(@type $kind $type),)*
+            #[serde(skip)]
+            pub former: Former,
         }
 
         impl Default for Settings {
@@ -375,7 +384,7 @@ impl Settings {
     /// A usage error for a file that cannot be read or that has unknown or malformed settings.
     pub fn load(flags: Layer, file: Option<&Path>) -> Result<Self> {
         let file = file.map(read).transpose()?.unwrap_or_default();
-        Ok(flags.over(file).resolve())
+        former::complete(flags.renamed().over(file.renamed()).resolve())
     }
 
     /// The settings in the text of a file, over the defaults.
@@ -383,7 +392,7 @@ impl Settings {
     /// # Errors
     /// As [`load`](Self::load).
     pub fn from_toml(text: &str) -> Result<Self> {
-        Ok(parse(text)?.resolve())
+        former::complete(parse(text)?.renamed().resolve())
     }
 
     /// Checks that the settings fit together, and that they are safe.
@@ -415,9 +424,10 @@ impl Settings {
                 return Err(usage(format!("{names} exclude each other: give one")));
             }
         }
+        self.check_former()?;
         if self.kek_file.is_none()
             && self.kek_command.is_empty()
-            && std::env::var_os(KEK_VARIABLE).is_none()
+            && std::env::var_os(self.former.kek_variable()).is_none()
         {
             return Err(advised(
                 "no key-encryption key: none of --kek-file, --kek-command and EVERMINT_KEK is given",
@@ -464,7 +474,9 @@ impl Settings {
     /// Authentication between replicas.
     pub fn peer_tls(&self) -> PeerTls {
         let insecure = self.insecure_loopback || self.insecure_network;
-        if self.peer_tls_ca.is_some() {
+        if let Some(chosen) = self.former.peer_tls {
+            chosen
+        } else if self.peer_tls_ca.is_some() {
             PeerTls::Files
         } else if insecure && self.join_token_file.is_none() {
             PeerTls::Off
@@ -517,6 +529,9 @@ impl Settings {
 /// Adds the environment variable and the default to a flag's help.
 pub fn describe(arg: clap::Arg) -> clap::Arg {
     let name = arg.get_id().to_string();
+    if former::NAMES.contains(&name.as_str()) {
+        return arg.env(format!("EVERMINT_{}", name.to_ascii_uppercase()));
+    }
     if !NAMES.contains(&name.as_str()) {
         return arg;
     }
@@ -539,7 +554,9 @@ fn read(path: &Path) -> Result<Layer> {
 
 /// Parses a file: `[api] listen` and `api_listen` are the same setting.
 fn parse(text: &str) -> Result<Layer> {
-    let table = crate::settings_file::table(text)?;
+    let mut table = crate::settings_file::table(text)?;
+    let invalid = crate::settings_file::wrong_value;
+    let former = former::take(&mut table).try_into().map_err(invalid)?;
     let mut flat = toml::Table::new();
     for (key, value) in table {
         match value {
@@ -560,7 +577,8 @@ fn parse(text: &str) -> Result<Layer> {
             value => drop(flat.insert(key, value)),
         }
     }
-    flat.try_into().map_err(crate::settings_file::wrong_value)
+    let layer = flat.try_into().map_err(invalid)?;
+    Ok(Layer { former, ..layer })
 }
 
 /// Reads the settings of the cluster, which have the same form in `evermint cluster settings set`.

@@ -100,10 +100,9 @@ impl RunningReplica {
     /// The problem with the settings, the key, the data directory or the addresses, and its remedy.
     pub async fn start(settings: Settings) -> Result<Self> {
         settings.check()?;
-        let listener = TcpListener::bind(settings.admin_listen)
-            .await
-            .map_err(|error| busy("probes", settings.admin_listen, &error))?;
-        let probes = Admin::start(listener)?;
+        // Before anything is written into the directory.
+        evermint_replica::check_format(&settings.data_dir).map_err(|e| explain(e, &settings))?;
+        let probes = Admin::start(admin_listener(&settings).await?)?;
         let keyring = keys::keyring(&settings).await?;
         let admin = settings
             .admin_token_file
@@ -329,6 +328,24 @@ pub async fn check_key(settings: &Settings) -> Result<String> {
     Ok(keys::keyring(settings).await?.kek_name())
 }
 
+/// Listens for probes. Replicas that share a host and choose only their API and peer ports all have the default address
+/// here, so the later ones take a free port.
+async fn admin_listener(settings: &Settings) -> Result<TcpListener> {
+    let (address, defaults) = (settings.admin_listen, Settings::default());
+    let may_move = address == defaults.admin_listen && settings.api_listen != defaults.api_listen;
+    match TcpListener::bind(address).await {
+        Err(error) if may_move && error.kind() == std::io::ErrorKind::AddrInUse => {
+            let listener = TcpListener::bind((address.ip(), 0)).await?;
+            tracing::warn!(
+                "{address} is in use, so probes, metrics and the console are at {}; choose an address with --admin-listen",
+                listener.local_addr()?
+            );
+            Ok(listener)
+        }
+        bound => bound.map_err(|error| busy("probes", address, &error)),
+    }
+}
+
 fn busy(whom: &str, address: SocketAddr, error: &std::io::Error) -> anyhow::Error {
     advised(
         format!("cannot listen to {whom} at {address}: {error}"),
@@ -349,8 +366,13 @@ fn explain(error: evermint_replica::Error, settings: &Settings) -> anyhow::Error
             "give this replica KEK {}: copy the key of another replica, or while it is being replaced give that one as --kek-former-file, --kek-former-command or EVERMINT_KEK_FORMER",
             lacking.join(" and ")
         ),
+        Error::NeedsMigration(old) => format!(
+            "stop all replicas, run `evermint cluster recover {0} --data-dir {0}-new` with the --config or --kek-file of this one, and serve the new directory; name the directories of the other replicas after {0} (docs/upgrade.md)",
+            old.components().as_path().display()
+        ),
         Error::Config(_) => return usage(error.to_string()),
         Error::Newer(_)
+        | Error::UnknownFormat(_)
         | Error::Differs
         | Error::Damaged(_)
         | Error::Io { .. }

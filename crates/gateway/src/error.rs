@@ -100,11 +100,15 @@ pub(crate) fn invalid_field(field: &str, problem: &str) -> Error {
 }
 
 /// The API has no such method.
-pub(crate) fn unimplemented() -> Error {
-    new(
-        Reason::Unimplemented,
-        "unknown method; this server implements the API evermint.v1",
-    )
+pub(crate) fn unimplemented(path: &str) -> Error {
+    let message = match path.starts_with("/openshell.") {
+        true => {
+            "this server does not implement OpenShell's API; let OpenShell get its tokens from the token endpoint \
+             /oauth2/token: `evermint integrate openshell` prints the configuration"
+        }
+        false => "unknown method; this server implements the API evermint.v1",
+    };
+    new(Reason::Unimplemented, message)
 }
 
 pub(crate) fn unauthenticated(message: &'static str) -> Error {

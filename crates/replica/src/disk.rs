@@ -8,6 +8,7 @@ use evermint_core::id::InstallationId;
 use crate::clock::SharedClock;
 use crate::durable::{Damage, Store, SyncPolicy, create_dir};
 use crate::error::Error;
+use crate::format::check_format;
 use crate::identity::DiskIdentity;
 use crate::log::LogStore;
 use crate::machine::Machine;
@@ -43,6 +44,7 @@ impl DataDir {
 }
 
 fn open(path: &Path, cache: u64, clock: SharedClock) -> Result<DataDir, Error> {
+    check_format(path)?;
     create_dir(path)?;
     let (store_path, guard_path) = (path.join(STORE), path.join(GUARD));
     let mut known = DiskIdentity::read(&path.join(IDENTITY))?;

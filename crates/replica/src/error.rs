@@ -33,6 +33,15 @@ pub enum Error {
     /// Start the version that wrote the data, or a later one.
     #[error(transparent)]
     Newer(#[from] Newer),
+    /// Create a new data directory from it, with [`migrate`](crate::migrate).
+    #[error("{} has the format of release 44ad7b5: it is intact, and has to be migrated", .0.display())]
+    NeedsMigration(PathBuf),
+    /// Start the version that wrote the data.
+    #[error(
+        "{} has a format that this version does not know; its checksum is valid, so keep it, and start the version that wrote it",
+        .0.display()
+    )]
+    UnknownFormat(PathBuf),
     /// The store is damaged, so the replica must not vote. While a majority of the others runs, it can join
     /// again with an empty data directory.
     #[error(

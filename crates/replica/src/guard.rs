@@ -200,7 +200,20 @@ fn newest(bytes: &[u8]) -> Option<(u64, GuardClaims)> {
     slots.max_by_key(|(number, _)| *number)
 }
 
+/// The newest claims with a valid checksum in the file at `path`, in any format.
+pub(crate) fn encoded_claims(path: &Path) -> Option<Vec<u8>> {
+    let bytes = std::fs::read(path).ok()?;
+    let slots = bytes.chunks_exact(SLOT).filter_map(content);
+    slots.max().map(|(_, claims)| claims.to_vec())
+}
+
 fn parse(slot: &[u8]) -> Option<(u64, GuardClaims)> {
+    let (number, claims) = content(slot)?;
+    Some((number, decode(claims).ok()?))
+}
+
+/// The number and the encoded claims of a slot with a valid checksum.
+fn content(slot: &[u8]) -> Option<(u64, &[u8])> {
     let (body, sum) = slot.split_at_checked(SLOT - 4)?;
     if u32::from_be_bytes(sum.try_into().ok()?) != crc32c::crc32c(body) {
         return None;
@@ -209,13 +222,39 @@ fn parse(slot: &[u8]) -> Option<(u64, GuardClaims)> {
     let (number, rest) = rest.split_first_chunk()?;
     let (len, rest) = rest.split_first_chunk()?;
     let claims = rest.get(..usize::from(u16::from_be_bytes(*len)))?;
-    let claims = decode(claims).ok()?;
     Some((u64::from_be_bytes(*number), claims))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_directory_of_another_format_is_not_called_damaged() {
+        let dir = tempfile::tempdir().unwrap();
+        let check = |slot: &[u8]| {
+            std::fs::write(dir.path().join(crate::disk::GUARD), slot).unwrap();
+            crate::check_format(dir.path())
+        };
+        let of_format = |format| {
+            let claims = GuardClaims {
+                format,
+                ..GuardClaims::default()
+            };
+            slot(1, &claims)
+        };
+        check(&of_format(crate::durable::FORMAT)).unwrap();
+        let newer = check(&of_format(crate::durable::FORMAT + 1));
+        assert!(matches!(newer, Err(crate::Error::Newer(_))), "{newer:?}");
+
+        let mut other = of_format(1);
+        other[MAGIC.len() + 10] = b'{';
+        check(&other).expect("opening the store reports the wrong checksum");
+        let sum = crc32c::crc32c(&other[..SLOT - 4]);
+        other[SLOT - 4..].copy_from_slice(&sum.to_be_bytes());
+        let unknown = check(&other);
+        assert!(matches!(unknown, Err(crate::Error::UnknownFormat(_))));
+    }
 
     fn claims(index: u64) -> GuardClaims {
         GuardClaims {

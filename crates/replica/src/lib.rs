@@ -12,7 +12,7 @@
 //! | reads | `view` (published states), `heartbeat` (staleness, the cluster clock) |
 //! | membership | `join` (start or join a cluster), `members` (voters and standbys), `elections` |
 //! | leader | `leader_tasks` (tickets and placement), `correction` (of the cluster clock), `handover` (before it stops) |
-//! | versions | `upgrade` (the feature level), `digests` (states that differ) |
+//! | versions | `upgrade` (the feature level), `digests` (states that differ), `format` (of a data directory), `migration` (from release 44ad7b5) |
 //! | recovery | `backup`, `restart` (a new cluster from a backup or a data directory) |
 //! | operators | `status`, `peer_status`, `log_purge` (of old entries and deleted secrets), `refused` (joins, for the audit trail) |
 
@@ -27,6 +27,7 @@ mod drain;
 mod durable;
 mod elections;
 mod error;
+mod format;
 mod forward;
 #[cfg(test)]
 mod fuzz;
@@ -45,6 +46,7 @@ mod log_purge;
 mod machine;
 mod members;
 mod metrics;
+mod migration;
 mod mutex;
 mod network;
 mod node;
@@ -75,7 +77,9 @@ pub use config::{BootstrapConfig, BuiltInTls, CACHE_BYTES, Config, PeerTlsFiles,
 pub use durable::{Damage, SyncPolicy};
 pub use error::Error;
 pub use evermint_protocol::voters::VoterHealth;
+pub use format::check_format;
 pub use metrics::Metrics;
+pub use migration::{Migrated, migrate};
 pub use node::Node;
 pub use peer_status::{BackupStatus, ReplicaStatus};
 pub use restart::{init, recover, restore};

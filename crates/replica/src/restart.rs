@@ -104,8 +104,18 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
 
 async fn begin(
     config: &Config,
+    state: State,
+    survivor: Option<ReplicaId>,
+) -> Result<Restarted, Error> {
+    begin_with(config, state, survivor, |_, _| {}).await
+}
+
+/// Writes the new data directory. `adjust` may change the restarted state before.
+pub(crate) async fn begin_with(
+    config: &Config,
     mut state: State,
     survivor: Option<ReplicaId>,
+    adjust: impl FnOnce(&mut State, &mut Restarted),
 ) -> Result<Restarted, Error> {
     if state.meta.settings.is_none() {
         return Err(Error::Config("there is no cluster in it yet".to_owned()));
@@ -122,7 +132,8 @@ async fn begin(
         api_address: config.api_address.clone(),
         survivor,
     };
-    let restarted = restart(&mut state, &how, SystemClock.read().wall);
+    let mut restarted = restart(&mut state, &how, SystemClock.read().wall);
+    adjust(&mut state, &mut restarted);
     identity.member = Some(Member {
         cluster: ClusterId(identity.installation.0),
         replica: restarted.replica,

@@ -33,14 +33,19 @@ pub fn evermint_failpoints() -> &'static Path {
     BINARY.get_or_init(|| built("evermint-failpoints", Some("failpoints")))
 }
 
-fn built(name: &str, feature: Option<&str>) -> PathBuf {
+/// The directory of this build: `target/PROFILE`.
+pub(crate) fn profile_dir() -> PathBuf {
     // The test is target/PROFILE/deps/TEST or target/PROFILE/TOOL; the program is target/PROFILE/evermint.
     let test = std::env::current_exe().expect("a test knows its own path");
     let dir = test.parent().expect("a program is in a directory");
-    let profile_dir = match dir.parent() {
-        Some(parent) if dir.file_name().is_some_and(|name| name == "deps") => parent,
-        _ => dir,
-    };
+    match dir.parent() {
+        Some(parent) if dir.file_name().is_some_and(|name| name == "deps") => parent.to_owned(),
+        _ => dir.to_owned(),
+    }
+}
+
+fn built(name: &str, feature: Option<&str>) -> PathBuf {
+    let profile_dir = &profile_dir();
     let binary = profile_dir.join(name);
 
     // Several test processes may run at once: one builds, the others wait.

@@ -71,7 +71,7 @@ impl Cluster {
     /// Starts the replicas, and waits until they form a cluster with a leader that owns all shards.
     pub async fn start(options: Options) -> Self {
         let turn = Arc::clone(&ONE_AT_A_TIME).lock_owned().await;
-        let binary = evermint();
+        let binary = options.binary.as_deref().unwrap_or_else(|| evermint());
         let dir = TempDir::with_prefix("evermint-cluster-").expect("a temporary directory");
         let logs = dir.path().join("logs");
         std::fs::create_dir(&logs).expect("a directory for the logs");
@@ -130,7 +130,7 @@ impl Cluster {
             if joins_by_token && n > 0 {
                 cluster.join_token(n).await;
             }
-            cluster.start_one(n);
+            cluster.start_one_of(n, binary);
         }
         cluster.ready(START).await;
         cluster

@@ -10,6 +10,8 @@ use crate::cluster::Replica;
 /// Settings that a test may choose.
 #[derive(Clone, Debug)]
 pub struct Options {
+    /// The program of the first start; `None` means the one under test.
+    pub binary: Option<PathBuf>,
     /// Number of replicas.
     pub replicas: usize,
     /// Number of replicas that are not started yet.
@@ -44,6 +46,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
+            binary: None,
             replicas: 3,
             later: 0,
             ticket_ttl: Duration::from_secs(3),

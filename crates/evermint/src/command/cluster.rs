@@ -15,7 +15,7 @@ use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::exit::{advice, usage};
 use crate::gateways::{AFTER_THE_MINT, ClientArgs};
-use crate::out::note;
+use crate::out::{Render as _, note};
 use crate::page::{Cell, Tone};
 use crate::view::token::IssuedToken;
 
@@ -99,7 +99,10 @@ async fn status(args: ClusterStatusArgs, client: &ClientContext) -> Result<()> {
         consistent: args.read.consistent,
         state_hash: args.state_hash,
     };
-    client.out.show(&client.gateways.read(request).await?)
+    let status = client.gateways.read(request).await?;
+    let mut answer = serde_json::to_value(&status)?;
+    answer["gateway"] = client.gateways.first().into();
+    client.out.show_as(&answer, |page| status.render(page))
 }
 
 /// Shows the cluster, as the first available replica reports it.

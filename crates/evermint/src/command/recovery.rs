@@ -56,6 +56,10 @@ pub struct RestoreArgs {
 pub struct RecoverArgs {
     /// The remaining data directory. Its replica must not run. The directory is not changed.
     survivor: PathBuf,
+    /// For a migration from release 44ad7b5: the data directories of the other replicas. With all of them, no refresh is
+    /// stopped.
+    #[arg(value_name = "OTHER")]
+    others: Vec<PathBuf>,
     #[command(flatten)]
     replica: ReplicaArgs,
 }
@@ -161,8 +165,28 @@ pub(super) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> 
 /// Creates a new cluster from one data directory.
 pub(super) async fn recover(args: RecoverArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
+    let format = evermint_replica::check_format(&args.survivor);
+    if matches!(format, Err(evermint_replica::Error::NeedsMigration(_))) {
+        return migrate(&settings, &[vec![args.survivor], args.others].concat(), out).await;
+    }
+    if !args.others.is_empty() {
+        return Err(usage(
+            "only a migration from release 44ad7b5 takes several data directories: give the newest one",
+        ));
+    }
     let restarted = wire::restart::recover(&settings, &args.survivor).await?;
     show(&settings, &restarted, out)
+}
+
+/// Creates a new cluster from data directories of release 44ad7b5.
+async fn migrate(settings: &Settings, directories: &[PathBuf], out: OutputFormat) -> Result<()> {
+    note("migrating from the format of release 44ad7b5 …");
+    let migrated = wire::restart::migrate(settings, directories).await?;
+    note(&format!("log entries applied: {}", migrated.replayed));
+    for warning in &migrated.warnings {
+        note(&format!("warning: {warning}"));
+    }
+    show(settings, &migrated.restarted, out)
 }
 
 /// Shows the new cluster, and the number of credentials whose refresh waits for an operator.

@@ -52,10 +52,18 @@ pub(super) struct DemoCluster {
 
 impl DemoCluster {
     /// Starts the replicas with their data below `home`, and waits until all of them vote.
-    pub(super) async fn start(home: &Path) -> Result<Self> {
+    pub(super) async fn start(home: &Path, port_base: Option<u16>) -> Result<Self> {
         let kek_file = home.join("kek");
-        keygen::create(&kek_file)?;
-        let addresses = free_addresses()?;
+        if !kek_file.exists() {
+            keygen::create(&kek_file)?;
+        }
+        let mut addresses = free_addresses()?;
+        if let Some(base) = port_base {
+            for (port, [api, peer, _]) in (base..).step_by(10).zip(&mut addresses) {
+                api.set_port(port);
+                peer.set_port(port + 1);
+            }
+        }
         let peers = addresses.iter().map(|[_, peer, _]| peer.to_string());
         let peers: Vec<String> = peers.collect();
         let start = async |(i, [api_listen, peer_listen, admin_listen])| {

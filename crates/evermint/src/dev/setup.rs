@@ -76,7 +76,7 @@ pub(super) fn commands(home: &Path, urls: &[String], console: &str) -> Result<St
 }
 
 /// Starts the issuer, and registers everything through the cluster's API as an operator would.
-pub(super) async fn start(urls: &[String]) -> Result<Running> {
+pub(super) async fn start(urls: &[String], was_used: bool) -> Result<Running> {
     let issuer = Issuer::start(Config {
         policy: Policy {
             access_ttl: TOKEN_LIFETIME,
@@ -92,6 +92,10 @@ pub(super) async fn start(urls: &[String]) -> Result<Running> {
         deadline: Time::secs(30),
         ..ClientArgs::default()
     })?;
+    if was_used {
+        let cleared = clear(&gateways).await;
+        cleared.context("cannot delete the objects of an earlier run")?;
+    }
     for account in &ACCOUNTS {
         register(&issuer, &gateways, account)
             .await
@@ -101,6 +105,24 @@ pub(super) async fn start(urls: &[String]) -> Result<Running> {
         .await
         .context("cannot create the sandbox")?;
     Ok(issuer)
+}
+
+/// Deletes what an earlier run with the same data has registered: its issuer is gone.
+async fn clear(gateways: &Gateways) -> Result<()> {
+    let sandbox = v1::DeleteSandboxRequest {
+        name: SANDBOX.to_owned(),
+        ..Default::default()
+    };
+    gateways.write(sandbox).await?;
+    gateways.write(v1::DeleteRouteRequest::default()).await?;
+    for account in &ACCOUNTS {
+        let provider = v1::DeleteProviderRequest {
+            name: account.provider.to_owned(),
+            ..Default::default()
+        };
+        gateways.write(provider).await?;
+    }
+    Ok(())
 }
 
 async fn register(issuer: &Running, gateways: &Gateways, account: &DemoAccount) -> Result<()> {

@@ -76,7 +76,7 @@ pub(super) fn node(
     };
     config.peers.clone_from(&settings.peers);
     config.bootstrap = Some(evermint_replica::BootstrapConfig {
-        expect: settings.bootstrap_expect,
+        expect: settings.bootstrap_expect.or(settings.former.expect()),
         settings: settings.cluster.clone(),
         data_key: FIRST_DATA_KEY,
         wrapped: keyring.first_data_key()?,
@@ -89,7 +89,7 @@ pub(super) fn node(
         })),
         PeerTls::Files => files(settings).map(Tls::Files),
     };
-    config.timing = timing(settings);
+    config.timing = settings.former.timing(timing(settings));
     config.log_bytes = settings.store_log_kib.saturating_mul(1 << 10);
     Ok(config)
 }
@@ -152,7 +152,7 @@ pub(super) fn gateway(
             version: env!("CARGO_PKG_VERSION"),
             ..ReadLimits::default()
         },
-        bounds: bounds(settings),
+        bounds: settings.former.bounds(bounds(settings)),
         admin,
         oidc: oidc(settings),
         certificates: settings.api_client_ca.clone().map(|ca| ClientCertificates {

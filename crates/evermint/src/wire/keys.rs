@@ -25,7 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::exit::advised;
-use crate::settings::{KEK_FORMER_VARIABLE, KEK_VARIABLE, Settings};
+use crate::settings::Settings;
 
 /// How often the leader checks whether keys have to be rotated.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -64,11 +64,12 @@ fn read(settings: &Settings) -> Result<Keyring> {
         None if std::env::var_os(variable).is_some() => Ok(Some(Kek::from_env(variable)?)),
         None => Ok(None),
     };
-    let kek = from(&settings.kek_file, &settings.kek_command, KEK_VARIABLE)?;
+    let variable = settings.former.kek_variable();
+    let kek = from(&settings.kek_file, &settings.kek_command, variable)?;
     let former = from(
         &settings.kek_former_file,
         &settings.kek_former_command,
-        KEK_FORMER_VARIABLE,
+        settings.former.former_kek_variable(),
     )?;
     let kek = kek.ok_or_else(|| anyhow!("no key-encryption key is given"))?;
     let keyring = Keyring::new(kek);

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use evermint_core::apply::Restarted;
-use evermint_replica::Node;
+use evermint_replica::{Error, Migrated, Node};
 
 use super::{JOURNAL, config, explain, keys};
-use crate::exit::usage;
+use crate::exit::{advised, usage};
 use crate::settings::Settings;
 
 /// Creates the configured data directory as a new, empty cluster.
@@ -69,6 +69,22 @@ pub async fn recover(settings: &Settings, survivor: &Path) -> Result<Restarted> 
     evermint_replica::recover(&node, survivor)
         .await
         .map_err(|error| explain(error, settings))
+}
+
+/// Creates the configured data directory as a new cluster from data directories of release 44ad7b5.
+///
+/// # Errors
+/// Errors of the key or of any directory.
+pub async fn migrate(settings: &Settings, directories: &[PathBuf]) -> Result<Migrated> {
+    let keyring = keys::keyring(settings).await?;
+    let node = config::node(settings, &keyring, settings.api_listen)?;
+    create_journal(settings)?;
+    let migrated = evermint_replica::migrate(&node, directories).await;
+    migrated.map_err(|error| match error {
+        Error::InUse(_) => advised(error.to_string(), "stop all replicas of the cluster first"),
+        Error::Config(problem) => usage(problem),
+        error => anyhow::Error::new(error).context("cannot migrate"),
+    })
 }
 
 /// Creates an empty mint journal in a new data directory. Another replica's journal is never changed.

@@ -12,6 +12,7 @@ mod endpoints;
 mod errors;
 mod expiry;
 mod files;
+mod former;
 mod found;
 mod getting_started;
 mod grants;

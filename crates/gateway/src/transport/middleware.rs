@@ -58,7 +58,8 @@ impl Middleware {
         let started = Instant::now();
         let credentials = credentials(&request);
         let (from, replica) = (credentials.address, self.authenticator.replica.id());
-        let identified = self.identify(method, credentials, request.body_mut()).await;
+        let known = method.ok_or_else(|| error::unimplemented(request.uri().path()));
+        let identified = self.identify(known, credentials, request.body_mut()).await;
         let caller = identified.as_ref().ok().map(|(_, caller)| caller.clone());
         let admitted = match identified {
             Ok((method, caller)) => {
@@ -104,11 +105,11 @@ impl Middleware {
 
     async fn identify(
         &self,
-        method: Option<&'static MethodPolicy>,
+        method: Result<&'static MethodPolicy, Error>,
         credentials: Credentials,
         body: &mut Body,
     ) -> Result<(&'static MethodPolicy, Caller), Error> {
-        let method = method.ok_or_else(error::unimplemented)?;
+        let method = method?;
         let mut wanted = Wanted::default();
         if method.place == RoleScope::Sandbox && credentials.external_token().is_some() {
             // Which sandbox an identity token stands for depends on the workspace of the request.

@@ -101,7 +101,7 @@ impl Routes {
     async fn call(&self, request: Request) -> Response {
         let name = request.uri().path().split('/').nth(1);
         let Some((_, service)) = self.grpc.iter().find(|(known, _)| Some(*known) == name) else {
-            return Status::from(error::unimplemented()).into_http();
+            return Status::from(error::unimplemented(request.uri().path())).into_http();
         };
         let Ok(response) = service(request).await;
         response.map(Body::new)

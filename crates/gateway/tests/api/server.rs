@@ -151,6 +151,18 @@ async fn a_method_that_does_not_exist_is_unimplemented() {
 }
 
 #[tokio::test]
+async fn a_call_of_openshell_names_the_token_endpoint() {
+    let harness = Harness::start().await;
+    let mut grpc = tonic::client::Grpc::new(harness.channel.clone());
+    grpc.ready().await.unwrap();
+    let codec = tonic_prost::ProstCodec::<(), ()>::default();
+    let path = http::uri::PathAndQuery::from_static("/openshell.v1.OpenShell/ListProviders");
+    let status = grpc.unary(Request::new(()), path, codec).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unimplemented);
+    assert!(status.message().contains("token endpoint /oauth2/token"));
+}
+
+#[tokio::test]
 async fn with_a_certificate_the_server_speaks_tls_only() {
     let harness = Harness::with(Config {
         tls: Some(tls_files()),

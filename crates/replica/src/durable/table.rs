@@ -31,6 +31,12 @@ impl Table {
         }
     }
 
+    /// This table with checksums that cover its whole name, as release 44ad7b5 wrote them.
+    pub(crate) fn checked_by_name(self) -> Self {
+        let label = self.name.clone();
+        Self { label, ..self }
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.tree.is_empty()
     }

@@ -11,7 +11,6 @@ use evermint_cluster_tests::{
     Admin, Cluster, Grant, Idp, Mints, Options, Process, Refreshing, eventually, evermint,
     free_port, say,
 };
-use evermint_issuer::Release;
 use evermint_proto::v1::Verdict;
 
 use super::cold_restart::{list, write};
@@ -19,9 +18,6 @@ use super::cold_restart::{list, write};
 const BOUND: Duration = Duration::from_secs(30);
 const CLIENT: &str = "rt-000";
 const WRITERS: usize = 4;
-
-/// `EVERMINT_GOLDEN=0.2.0` writes the files of this version to `golden/0.2.0.tar.gz`.
-const WRITE_GOLDEN: &str = "EVERMINT_GOLDEN";
 
 fn run(command: &mut Command) {
     let output = command.output().expect("the command starts");
@@ -130,65 +126,8 @@ fn golden() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("golden")
 }
 
-/// Writes a backup, a key, and the data directory of a replica that was killed with a response in its journal.
-async fn write_golden(archive: &Path) {
-    let dir = tempfile::tempdir().expect("a directory");
-    let idp = Idp::built_in(Duration::from_secs(120)).await;
-    let mut cluster = Cluster::start(Options {
-        ticket_ttl: Duration::from_secs(5),
-        log_kib: 16,
-        ..Options::default()
-    })
-    .await;
-    let admin = cluster.admin().clone();
-    let credential = Refreshing::register(&admin, &idp, CLIENT, &Mints::default()).await;
-    credential.minted_after(&admin, 0).await;
-    let counter = Arc::<AtomicU64>::default();
-    let writer = tokio::spawn(write(admin.clone(), 0, Arc::clone(&counter)));
-    eventually("a snapshot and entries after it", BOUND, async || {
-        let count = counter.load(Ordering::Relaxed);
-        (count > 130).then_some(()).ok_or(format!("{count} writes"))
-    })
-    .await;
-    writer.abort();
-    credential.settled(&admin).await;
-    backup(&cluster, &dir.path().join("backup"));
-
-    idp.hold_after(CLIENT).await;
-    credential.rotate(&admin).await;
-    idp.held(CLIENT, BOUND).await;
-    let ticket = credential.status(&admin).await.ticket.expect("a mint");
-    let owner = cluster.with_id(ticket.replica).await;
-    let sending = cluster.replica(owner).journalled();
-    for other in cluster.others(owner) {
-        cluster.kill(other);
-    }
-    idp.release(CLIENT, Release::Answer).await;
-    eventually("the response is in the journal", BOUND, async || {
-        let now = cluster.replica(owner).journalled();
-        (now > sending).then_some(()).ok_or(format!("{now} bytes"))
-    })
-    .await;
-    cluster.kill(owner);
-    std::fs::copy(cluster.kek(), dir.path().join("kek")).expect("the key is copied");
-    let data_dir = &cluster.replica(owner).data_dir;
-    run(Command::new("cp")
-        .arg("-r")
-        .arg(data_dir)
-        .arg(dir.path().join("data")));
-    run(Command::new("tar")
-        .arg("-C")
-        .arg(dir.path())
-        .arg("-czf")
-        .arg(archive)
-        .args(["backup", "data", "kek"]));
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn the_files_of_every_released_format_are_read() {
-    if let Ok(version) = std::env::var(WRITE_GOLDEN) {
-        write_golden(&golden().join(format!("{version}.tar.gz"))).await;
-    }
     let archives: Vec<_> = std::fs::read_dir(golden())
         .expect("the directory of golden files")
         .map(|entry| entry.expect("an entry").path())

@@ -10,6 +10,7 @@ mod isolation;
 mod issuers;
 mod joining;
 mod keys;
+mod last_release;
 mod leader_kills;
 mod lost_answer;
 mod oauth_clients;

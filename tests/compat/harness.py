@@ -1,0 +1,221 @@
+"""Replicas of any release as processes, and an OAuth issuer whose state can be saved."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from typing import IO, Any, TypeVar
+from urllib.parse import parse_qsl
+
+HERE = Path(__file__).resolve().parent
+ROOT = HERE.parent.parent
+# Replicas send requests for this host to the issuer on loopback, so stored data contain no port.
+IDP = "https://idp.example.com"
+TIMEOUT_SECONDS = 90
+
+T = TypeVar("T")
+_used_ports: set[int] = set()
+
+
+def target_dir() -> Path:
+    return Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
+
+
+def program_under_test() -> Path:
+    default = target_dir() / "debug" / "evermint"
+    return Path(os.environ.get("EVERMINT_BIN", default)).resolve()
+
+
+def environment() -> dict[str, str]:
+    """The environment without the settings of the person who runs the checks."""
+    return {k: v for k, v in os.environ.items() if not k.startswith("EVERMINT_")}
+
+
+def run(*command: str | Path, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
+    options.setdefault("env", environment())
+    options.setdefault("input", "")
+    options.setdefault("timeout", TIMEOUT_SECONDS)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, **options)
+    if check and done.returncode != 0:
+        raise RuntimeError(f"{' '.join(map(str, command))}: {done.stdout}{done.stderr}")
+    return done
+
+
+def eventually(what: str, probe: Callable[[], T | None]) -> T:
+    deadline = time.monotonic() + TIMEOUT_SECONDS
+    while not (found := probe()):
+        if time.monotonic() > deadline:
+            raise TimeoutError(what)
+        time.sleep(0.05)
+    return found
+
+
+def free_port() -> int:
+    while True:
+        with socket.socket() as listener:
+            listener.bind(("127.0.0.1", 0))
+            port = int(listener.getsockname()[1])
+        if port not in _used_ports:
+            _used_ports.add(port)
+            return port
+
+
+class Issuer(ThreadingHTTPServer):
+    """Accepts each refresh token once, and ends the grant after any other (RFC 9700, section 4.14.2).
+
+    The refresh token of a client is `CLIENT-N` after N mints.
+    """
+
+    def __init__(self, mints: dict[str, int] | None = None) -> None:
+        super().__init__(("127.0.0.1", 0), _Handler)
+        self.url = f"http://127.0.0.1:{self.server_port}"
+        self.mints = dict(mints or {})
+        self.refused: set[str] = set()
+        self.holds = ""
+        self.held = threading.Event()
+        self.released = threading.Event()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def close(self) -> None:
+        self.released.set()
+        self.shutdown()
+        self.server_close()
+
+    def mint(self, form: dict[str, str]) -> tuple[int, dict[str, Any]]:
+        answer: dict[str, Any] = {"token_type": "Bearer", "expires_in": 3600}
+        if form["grant_type"] != "refresh_token":
+            return 200, {**answer, "access_token": "access-of-a-service"}
+        client, number = form["refresh_token"].rsplit("-", 1)
+        if client in self.refused or int(number) != self.mints.get(client, 0):
+            self.refused.add(client)
+            return 400, {"error": "invalid_grant"}
+        count = self.mints[client] = int(number) + 1
+        if client == self.holds:
+            self.held.set()
+            self.released.wait(TIMEOUT_SECONDS)
+        answer["access_token"] = f"access-{client}-{count}"
+        return 200, {**answer, "refresh_token": f"{client}-{count}"}
+
+
+class _Handler(BaseHTTPRequestHandler):
+    server: Issuer
+
+    def do_POST(self) -> None:
+        form = self.rfile.read(int(self.headers["content-length"])).decode()
+        is_mint = self.path == "/token"
+        status, body = self.server.mint(dict(parse_qsl(form))) if is_mint else (200, {})
+        data = json.dumps(body).encode()
+        self.send_response(status)
+        self.send_header("content-type", "application/json")
+        self.send_header("content-length", str(len(data)))
+        self.end_headers()
+        self.wfile.write(data)
+
+    def log_message(self, format: str, *args: Any) -> None:
+        pass
+
+
+class Replica:
+    """One `evermint serve` process. Its key is the file `kek` beside its data directory."""
+
+    def __init__(self, program: Path, data_dir: Path, issuer: Issuer) -> None:
+        self.program, self.data_dir, self.issuer = program, data_dir, issuer
+        self.api, self.peer, self.admin = (f"127.0.0.1:{free_port()}" for _ in range(3))
+        self.kek = data_dir.parent / "kek"
+        self.log: list[str] = []
+        self.process: subprocess.Popen[str] | None = None
+        # The options of 44ad7b5 differ from those of all later releases.
+        self.help = run(program, "serve", "--help").stdout
+        self.is_first_release = "--init" in self.help
+
+    def options(self) -> list[str]:
+        overrides = ",".join(f"{IDP}/{path}={self.issuer.url}/{path}" for path in ("token", "revoke"))
+        common = [
+            f"--data-dir={self.data_dir}",
+            f"--kek-file={self.kek}",
+            f"--api-listen={self.api}",
+            f"--peer-listen={self.peer}",
+            "--insecure-loopback",
+            "--issuers-allow-loopback",
+            "--issuers-allow-endpoints=idp.example.com",
+        ]
+        if self.is_first_release:
+            return [*common, f"--issuers-stand-ins={overrides}"]
+        return [
+            *common,
+            f"--issuers-endpoint-overrides={overrides}",
+            f"--admin-listen={self.admin}",
+            "--raft-stable-after=500ms",
+        ]
+
+    def start(self, *options: str) -> None:
+        command = [str(self.program), "serve", *self.options(), *options]
+        # SIGXFSZ stays ignored, as in Python: a limit for the size of files only fails writes.
+        self.process = subprocess.Popen(
+            command, env=environment(), stderr=subprocess.PIPE, text=True, restore_signals=False
+        )
+        threading.Thread(target=self._read_log, args=[self.process.stderr], daemon=True).start()
+
+    def _read_log(self, lines: IO[str]) -> None:
+        with lines:
+            self.log.extend(lines)
+
+    def start_cluster(self, *options: str) -> None:
+        """Starts a new cluster with a new key."""
+        run(self.program, "keygen", "--out", self.kek)
+        if self.is_first_release:
+            options = (*options, "--init")
+        elif "--single-replica" in self.help:
+            # 21c7661 lets others join only after a restart without this option.
+            self.start(*options, "--single-replica")
+            self.wait_until_ready()
+            self.kill()
+            options = (*options, f"--peers={self.peer}")
+        else:
+            run(self.program, "cluster", "init", "--data-dir", self.data_dir)
+        self.start(*options)
+        self.wait_until_ready()
+
+    def wait_until_ready(self, voters: int = 1) -> None:
+        def is_ready() -> bool:
+            if self.process is None or self.process.poll() is not None:
+                raise RuntimeError(f"the replica has ended: {''.join(self.log)}")
+            done = self.call("cluster status --consistent -o json", check=False)
+            status = json.loads(done.stdout or "{}")
+            voting = [r for r in status.get("replicas", []) if r["voter"]]
+            return len(voting) == voters and not status["unowned_shards"]
+
+        eventually(f"{self.data_dir.name} is in a cluster of {voters}", is_ready)
+
+    def kill(self) -> None:
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+
+    def call(self, line: str, check: bool = True) -> subprocess.CompletedProcess[str]:
+        """Runs a client command. No argument contains a space."""
+        gateway = f"--gateway=http://{self.api}"
+        return run(self.program, gateway, *line.split(), check=check, cwd=self.data_dir.parent)
+
+    def json(self, line: str) -> Any:
+        return json.loads(self.call(f"{line} -o json").stdout)
+
+    def add_grant(self, name: str, token: str = "", wait: str = "--wait") -> None:
+        """Registers a provider with a single-use refresh token."""
+        self.call(f"provider create {name} --type generic-oauth2")
+        self.call(
+            f"provider refresh configure {name} --credential-key {name.upper()}_TOKEN"
+            f" --strategy oauth2-refresh-token --token-url {IDP}/token --revoke-url {IDP}/revoke"
+            f" --material client_id={name} --secret-material refresh_token={token or name + '-0'}"
+            f" --replay-policy strict {wait}"
+        )
+
+    def refresh(self, provider: str) -> Any:
+        return self.json(f"provider refresh status {provider}")["refreshes"][0]

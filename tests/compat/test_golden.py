@@ -1,0 +1,200 @@
+"""The current program opens what each release has written. Run it with `tests/compat/run`."""
+
+import fcntl
+import hashlib
+import json
+import re
+import shutil
+import tarfile
+import tempfile
+import unittest
+from pathlib import Path
+
+from harness import HERE, Issuer, Replica, eventually, program_under_test, run
+
+PROGRAM = program_under_test()
+POSTCARD = "44ad7b5"
+IN_PLACE = sorted({p.name.split(".")[0] for p in (HERE / "golden").glob("*.tar.gz")} - {POSTCARD})
+
+
+def digests(directory):
+    paths = directory.rglob("*")
+    return {p: p.is_file() and hashlib.sha256(p.read_bytes()).digest() for p in paths}
+
+
+class GoldenCase(unittest.TestCase):
+    def unpack(self, commit, cluster):
+        """Unpacks one cluster of an archive, and starts the issuer in its state at that time."""
+        self.doCleanups()
+        home = Path(tempfile.mkdtemp(prefix="evermint-golden-"))
+        self.addCleanup(shutil.rmtree, home)
+        with tarfile.open(HERE / "golden" / f"{commit}.tar.gz") as archive:
+            archive.extractall(home, filter="data")
+        self.home = home / cluster
+        self.expected = json.loads((self.home / "expected.json").read_text())
+        self.issuer = Issuer(self.expected["mints"])
+        self.addCleanup(self.issuer.close)
+        self.directories = sorted(self.home.glob("replica-*"))
+
+    def replica(self, data_dir):
+        replica = Replica(PROGRAM, data_dir, self.issuer)
+        self.addCleanup(replica.kill)
+        return replica
+
+    def create(self, how, *sources, key="kek", check=True):
+        options = ["--data-dir=new", f"--kek-file={key}", "-o", "json"]
+        return run(PROGRAM, "cluster", how, *sources, *options, cwd=self.home, check=check)
+
+    def serve_new(self):
+        replica = self.replica(self.home / "new")
+        replica.start()
+        replica.wait_until_ready()
+        return replica
+
+    def assert_mints(self, replica, *providers):
+        """The issuer accepts the stored refresh token, and a sandbox gets the new access token."""
+        for provider in providers:
+            replica.call(f"provider rotate {provider} --wait")
+            count = self.issuer.mints[provider]
+            self.assertGreater(count, self.expected["mints"][provider])
+            bundle = replica.call("sandbox bundle agent --reveal --consistent -o json")
+            self.assertIn(f"access-{provider}-{count}", bundle.stdout)
+        self.assertEqual(self.issuer.refused, set())
+
+    def assert_objects(self, replica):
+        def described(providers):
+            fields = ("id", "workspace", "name", "type", "config", "version")
+            return [[provider[field] for field in fields] for provider in providers]
+
+        found = described(replica.json("provider list --all-workspaces")["providers"])
+        for provider in described(self.expected["providers"]):
+            self.assertIn(provider, found)
+        bundle = replica.call("sandbox bundle agent --reveal -o json").stdout
+        for text in ("model-key", "ledger-key", "small"):
+            self.assertIn(text, bundle)
+        self.assertIn("team-key", replica.call("--workspace team sandbox bundle agent --reveal -o json").stdout)
+        self.assertIn("LEDGER_REGION", replica.call("provider profile export ledger").stdout)
+        self.assertEqual(replica.refresh("ended")["verdict"], "needs-reauthorization")
+        replica.call("provider rotate service --wait")
+        # The signing key opens.
+        replica.call("sandbox token agent")
+
+        replica.call("audit verify")
+        records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]
+        self.assertGreater(len(self.expected["audit"]), 15)
+        for record in self.expected["audit"]:
+            self.assertIn(record, records)
+
+    def assert_whole(self, replica):
+        eventually("the answer in the journal", lambda: replica.refresh("journalled")["generation"] >= 2)
+        self.assertEqual(replica.json("provider get late")["provider"]["type"], "openai")
+        self.assert_mints(replica, "rotated", "journalled")
+        self.assert_objects(replica)
+
+
+class InPlace(GoldenCase):
+    def test_serve_starts_on_the_data_directories_of_each_release(self):
+        self.assertGreaterEqual(len(IN_PLACE), 2)
+        for commit in IN_PLACE:
+            for cluster in ("one", "three"):
+                with self.subTest(commit=commit, cluster=cluster):
+                    self.unpack(commit, cluster)
+                    replicas = [self.replica(path) for path in self.directories]
+                    peers = ",".join(replica.peer for replica in replicas)
+                    # With this option, replicas use the cluster's certificates.
+                    tls = ["--join-token-file=/nonexistent"] * (cluster == "three")
+                    for replica in replicas:
+                        replica.start(f"--peers={peers}", *tls)
+                    for replica in replicas:
+                        replica.wait_until_ready(len(replicas))
+                    self.assert_whole(replicas[0])
+
+    def test_the_backup_of_each_release_is_restored(self):
+        for commit in IN_PLACE:
+            with self.subTest(commit=commit):
+                self.unpack(commit, "three")
+                self.create("restore", "backup")
+                replica = self.serve_new()
+                self.assert_mints(replica, "rotated")
+                self.assert_objects(replica)
+
+
+class Migration(GoldenCase):
+    def test_serve_names_the_command_that_migrates(self):
+        self.unpack(POSTCARD, "one")
+        [old] = self.directories
+        before = digests(old)
+        refused = run(PROGRAM, "serve", *self.replica(old).options(), check=False)
+        self.assertEqual(refused.returncode, 1)
+        self.assertNotIn("damaged", refused.stderr)
+        command = re.search("`evermint (cluster recover .*?)`", refused.stderr)[1].split()
+        migrated = run(PROGRAM, *command, f"--kek-file={self.home}/kek")
+        self.assertRegex(migrated.stderr, "log entries applied: [1-9]")
+        self.assertIn("HTTPS_PROXY of provider proxy is left out", migrated.stderr)
+
+        replica = self.replica(Path(command[-1]))
+        replica.start("--init")
+        replica.wait_until_ready()
+        self.assertNotEqual(replica.refresh("rotated")["verdict"], "needs-reauthorization")
+        self.assert_whole(replica)
+        self.assertIn("KEPT", replica.call("provider get proxy").stdout)
+        self.assertEqual(digests(old), before)
+
+    def test_no_refresh_stops_with_the_directories_of_all_replicas(self):
+        self.unpack(POSTCARD, "three")
+        before = [digests(path) for path in self.directories]
+        # The journal with the answer is the last one.
+        directories = sorted(self.directories, key=lambda path: path.name == self.expected["owner"])
+        self.assertEqual(json.loads(self.create("recover", *directories).stdout)["stopped"], 0)
+        first = self.replica(self.home / "new")
+        first.start("--peer-tls=built-in")
+        first.wait_until_ready()
+        for n in (1, 2):
+            first.call(f"cluster join-token --out {n}.join")
+            other = self.replica(self.home / f"new-{n}")
+            other.start(f"--peers={first.peer}", f"--join-token-file={self.home}/{n}.join")
+        other.wait_until_ready(3)
+        self.assert_whole(other)
+        self.assertIn("revoked", other.call("provider refresh revocations").stdout)
+        self.assertEqual([digests(path) for path in self.directories], before)
+
+    def test_single_use_tokens_wait_for_an_operator_if_a_directory_is_missing(self):
+        self.unpack(POSTCARD, "three")
+        migrated = self.create("recover", self.expected["owner"])
+        self.assertEqual(json.loads(migrated.stdout)["stopped"], 2)
+        self.assertIn("directories of all replicas", migrated.stderr)
+        replica = self.serve_new()
+        self.assertEqual(replica.refresh("rotated")["verdict"], "needs-reauthorization")
+        self.assert_whole(replica)
+
+    def test_a_refresh_token_whose_answer_is_on_a_missing_disk_is_not_sent_again(self):
+        self.unpack(POSTCARD, "three")
+        others = [path for path in self.directories if path.name != self.expected["owner"]]
+        self.create("recover", *others)
+        replica = self.serve_new()
+        replica.call("provider rotate service --wait")
+        self.assertEqual(replica.refresh("journalled")["generation"], 1)
+        self.assertIn("in-doubt", replica.call("audit --provider journalled -o json").stdout)
+        self.assertEqual(self.issuer.refused, set())
+
+    def test_wrong_input_is_refused_and_the_right_one_works_afterwards(self):
+        self.unpack(POSTCARD, "one")
+        run(PROGRAM, "keygen", "--out", self.home / "other")
+        shutil.copytree(self.directories[0], self.home / "broken")
+        [entry] = (self.home / "broken" / "journal").glob("*.mint")
+        entry.write_bytes(entry.read_bytes()[:-1])
+        for sources, key, words in [
+            (["replica-0"], "other", "KEK"),
+            (["replica-0", "replica-0"], "kek", "second directory"),
+            (["replica-0", "../three/replica-1"], "kek", "another cluster"),
+            (["replica-0", "absent"], "kek", "not the data directory"),
+            (["broken"], "kek", "checksum"),
+        ]:
+            refused = self.create("recover", *sources, key=key, check=False)
+            self.assertNotEqual(refused.returncode, 0, sources)
+            self.assertIn(words, refused.stderr)
+        with open(self.directories[0] / "raft" / "db", "rb") as store:
+            # As sled does while the replica runs.
+            fcntl.flock(store, fcntl.LOCK_EX)
+            self.assertIn("stop all replicas", self.create("recover", "replica-0", check=False).stderr)
+        self.create("recover", "replica-0")

@@ -1,0 +1,147 @@
+#!/usr/bin/env python3
+"""Lets the program of a release write `golden/COMMIT.tar.gz`.
+
+The archive has a cluster of one replica and a cluster of three, both killed during a mint. Each has
+
+- `kek`, a test key, and the data directories `replica-N`,
+- a refresh token that was rotated, an answer that is only in a journal, and a write just before the kill,
+- `backup`, if the release can write one,
+- `expected.json`: what the release showed, and the state of the issuer.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import resource
+import tarfile
+import tempfile
+import time
+from contextlib import ExitStack
+from pathlib import Path
+
+from harness import HERE, IDP, Issuer, Replica, eventually
+
+
+def start(program: Path, home: Path, size: int, issuer: Issuer, stack: ExitStack) -> list[Replica]:
+    """Starts a cluster. Several replicas use the cluster's own certificates."""
+    replicas = [Replica(program, home / f"replica-{n}", issuer) for n in range(size)]
+    first = replicas[0]
+    config = home / "evermint.toml"
+    # Audit records must not age out of the archive.
+    config.write_text('[cluster]\nshards = 16\naudit_max_age = "36500d"\n')
+    for n, replica in enumerate(replicas):
+        stack.callback(replica.kill)
+        options = [f"--config={config}"]
+        if size > 1:
+            options.append(f"--join-token-file={home}/{n}.join")
+            options += ["--peer-tls=built-in"] * ("--peer-tls " in replica.help)
+        if replica is first:
+            replica.start_cluster(*options)
+        else:
+            first.call(f"cluster join-token --out {n}.join")
+            replica.start(*options, f"--peers={first.peer}")
+    for replica in replicas:
+        replica.wait_until_ready(size)
+    return replicas
+
+
+def fill(replica: Replica, deletes: bool) -> None:
+    """Stores an object of each kind. Deletions purge the log, so only one of the clusters has them."""
+    replica.call(f"provider profile import {HERE}/profile.yaml")
+    replica.call("provider create books --type ledger --config tenant=t1 --credential LEDGER_KEY=ledger-key")
+    replica.call("provider create model --type openai --credential OPENAI_API_KEY=model-key")
+    replica.call("--workspace team provider create model --type openai --credential OPENAI_API_KEY=team-key")
+    replica.call("provider create service --type generic-oauth2")
+    replica.call(
+        "provider refresh configure service --credential-key SERVICE_TOKEN --strategy oauth2-client-credentials"
+        f" --token-url {IDP}/token --material client_id=service --secret-material client_secret=service-secret --wait"
+    )
+    for name in ("rotated", "journalled"):
+        replica.add_grant(name)
+    replica.call("provider rotate rotated --wait")
+    replica.add_grant("ended", token="ended-7", wait="")
+    eventually("the refusal", lambda: replica.refresh("ended")["verdict"] == "needs-reauthorization")
+    replica.call("inference set --provider model --model small")
+    replica.call("sandbox create agent --provider model --provider rotated --provider books")
+    replica.call("sandbox attach agent journalled")
+    replica.call("--workspace team sandbox create agent --provider model")
+    replica.call("sandbox token agent --out sandbox-token")
+    if replica.is_first_release:
+        replica.call("provider create proxy --type generic-oauth2 --credential HTTPS_PROXY=a --credential KEPT=b")
+    else:
+        replica.call("client create reader --provider rotated --out client-secret")
+    if deletes:
+        replica.add_grant("revoked")
+        replica.call("provider delete revoked --revoke --wait")
+        replica.call("keys rotate --wait")
+
+
+def journalled(replica: Replica) -> int:
+    return sum(f.stat().st_size for f in (replica.data_dir / "journal").glob("*.mint"))
+
+
+def kill_during_a_mint(replicas: list[Replica], issuer: Issuer) -> Replica:
+    """Returns the replica whose journal has the only copy of the answer."""
+    issuer.holds = "journalled"
+    replicas[0].call("provider rotate journalled")
+    eventually("the request arrives", issuer.held.is_set)
+    [owner] = [replica for replica in replicas if journalled(replica)]
+    sending = journalled(owner)
+    # Lets the stores write what is pending.
+    time.sleep(2)
+    owner.call("provider create late --type openai --credential OPENAI_API_KEY=late-key")
+    # A journal file fits into this limit. Each write to the store fails.
+    assert owner.process is not None
+    resource.prlimit(owner.process.pid, resource.RLIMIT_FSIZE, (4096, 4096))
+    for replica in replicas:
+        if replica is not owner:
+            replica.kill()
+    issuer.released.set()
+    process = owner.process
+    eventually("the answer is in the journal", lambda: journalled(owner) > sending or process.poll() is not None)
+    owner.kill()
+    if journalled(owner) <= sending:
+        raise RuntimeError(f"the replica ended before it had the answer; run this again\n{''.join(owner.log[-9:])}")
+    return owner
+
+
+def write_cluster(program: Path, home: Path, size: int) -> None:
+    home.mkdir()
+    with ExitStack() as stack:
+        issuer = Issuer()
+        stack.callback(issuer.close)
+        replicas = start(program, home, size, issuer, stack)
+        first = replicas[0]
+        fill(first, deletes=size > 1)
+        audit = first.call("audit export").stdout.splitlines()
+        expected = {
+            "providers": first.json("provider list --all-workspaces")["providers"],
+            "audit": [json.loads(line) for line in audit],
+        }
+        if not first.is_first_release:
+            first.call("cluster backup --out backup")
+        owner = kill_during_a_mint(replicas, issuer)
+        expected |= {"mints": issuer.mints, "owner": owner.data_dir.name}
+        (home / "expected.json").write_text(json.dumps(expected))
+    for unused in [*home.glob("*.join"), home / "sandbox-token", home / "evermint.toml"]:
+        unused.unlink()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit", help="the commit of the release")
+    parser.add_argument("program", type=Path, help="evermint, built from that commit")
+    args = parser.parse_args()
+    path = HERE / "golden" / f"{args.commit}.tar.gz"
+    with tempfile.TemporaryDirectory() as home:
+        for name, size in (("one", 1), ("three", 3)):
+            write_cluster(args.program.resolve(), Path(home, name), size)
+        with tarfile.open(path, "w:gz") as archive:
+            for name in ("one", "three"):
+                archive.add(Path(home, name), name)
+    print(f"wrote {path}")
+
+
+if __name__ == "__main__":
+    main()
