@@ -14,6 +14,7 @@ mod process;
 mod reads;
 mod sandbox;
 mod soak;
+mod status;
 mod tokens;
 mod watchers;
 mod writes;
@@ -75,6 +76,8 @@ enum Which {
     Mints,
     /// Memory, CPU time and start with many credentials.
     Credentials,
+    /// `refresh status` and `doctor` with many credentials, beside a tenth of them.
+    Status,
     /// Reads and mints after an outage, while some issuers do not answer.
     Outage,
     /// The size of the store and the memory over an hour of mints.
@@ -141,6 +144,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
     if wanted(Which::Credentials) {
         credentials::run(args.credentials).await?;
+    }
+    if wanted(Which::Status) {
+        status::run(args.credentials, args.rounds).await?;
     }
     if args.which.contains(&Which::Soak) {
         soak::run(

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use clap::Args;
-use evermint_proto::Method;
+use evermint_proto::{Method, metadata};
 use evermint_tls::{ClientConfigs, Connector};
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
@@ -28,11 +28,14 @@ use crate::view::text_or;
 /// Time to connect to one gateway.
 const CONNECT: Duration = Duration::from_secs(3);
 
+/// How often a call is repeated after a replica was behind. Behind a load balancer, the same URL leads to another replica.
+const BEHIND_RETRIES: usize = 3;
+
 /// Metadata key of a gateway's error reason, which is stable.
 const REASON: &str = "evermint-reason";
 
 /// A connection to one gateway.
-pub type GatewayConnection = InterceptedService<Channel, Bearer>;
+pub type GatewayConnection = InterceptedService<Channel, CallMetadata>;
 
 /// The gateways of one cluster.
 pub struct Gateways {
@@ -41,6 +44,8 @@ pub struct Gateways {
     token_file: Option<PathBuf>,
     /// The gateway that answered last.
     current: AtomicUsize,
+    /// The position of this command's newest write, which its later calls have to see.
+    written: AtomicU64,
 }
 
 struct Gateway {
@@ -160,20 +165,30 @@ pub fn absolute(path: &Path) -> Result<String> {
     Ok(path.display().to_string())
 }
 
-/// Adds the admin token to a call.
+/// Adds the admin token to a call, and asks for a state with all earlier writes.
 #[derive(Clone)]
-pub struct Bearer(Option<MetadataValue<Ascii>>);
+pub struct CallMetadata {
+    bearer: Bearer,
+    min_position: u64,
+}
 
-impl Interceptor for Bearer {
+impl Interceptor for CallMetadata {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = &self.0 {
-            request
-                .metadata_mut()
-                .insert("authorization", token.clone());
+        let entries = request.metadata_mut();
+        if let Some(token) = &self.bearer.0 {
+            entries.insert("authorization", token.clone());
+        }
+        entries.insert(metadata::CATCH_UP, MetadataValue::from_static("1"));
+        if self.min_position > 0 {
+            entries.insert(metadata::MIN_POSITION, self.min_position.into());
         }
         Ok(request)
     }
 }
+
+/// The admin token, if there is one.
+#[derive(Clone)]
+struct Bearer(Option<MetadataValue<Ascii>>);
 
 impl Bearer {
     fn of(path: Option<&Path>) -> Result<Self> {
@@ -217,13 +232,57 @@ impl Gateways {
             endpoints,
             token_file: args.admin_token_file.clone(),
             current: AtomicUsize::new(0),
+            written: AtomicU64::new(0),
         })
     }
 
     /// Makes a call that changes something. Asks another gateway only if the first one certainly did nothing.
     pub async fn write<M: Method>(&self, request: M) -> Result<M::Response> {
-        let call = async |wire| unary(wire, request.clone()).await;
+        let call = async |wire| self.send_write(wire, request.clone()).await;
         self.attempt(false, call).await
+    }
+
+    /// Makes writes that may be repeated, side by side on one connection. Those that fail are made again one by one.
+    pub async fn write_each<M: Method>(&self, requests: &[M]) -> Result<Vec<Result<M::Response>>> {
+        let together = async |wire: GatewayConnection| {
+            let calls = requests.iter();
+            let calls = calls.map(|request| self.send_write(wire.clone(), request.clone()));
+            Ok(Response::new(futures::future::join_all(calls).await))
+        };
+        let mut results = Vec::new();
+        for (request, first) in requests.iter().zip(self.open(together).await?) {
+            results.push(match first {
+                Ok(response) => Ok(response.into_inner()),
+                Err(_) => self.write(request.clone()).await,
+            });
+        }
+        Ok(results)
+    }
+
+    async fn send_write<M: Method>(
+        &self,
+        wire: GatewayConnection,
+        request: M,
+    ) -> Result<Response<M::Response>, Status> {
+        let response = unary(wire, request).await?;
+        let position = response.metadata().get(metadata::POSITION);
+        let position = position.and_then(|value| value.to_str().ok()?.parse().ok());
+        self.written
+            .fetch_max(position.unwrap_or(0), Ordering::Relaxed);
+        Ok(response)
+    }
+
+    /// Like [`read`](Self::read), but `None` if the gateway refuses the call with `code`.
+    pub async fn read_unless<M: Method>(
+        &self,
+        code: Code,
+        request: M,
+    ) -> Result<Option<M::Response>> {
+        self.open(async |wire| match unary(wire, request.clone()).await {
+            Err(status) if status.code() == code => Ok(Response::new(None)),
+            result => Ok(result?.map(Some)),
+        })
+        .await
     }
 
     /// Makes a call that changes nothing. Asks another gateway if one cannot be reached.
@@ -265,7 +324,8 @@ impl Gateways {
         call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
         let mut missed = Vec::new();
-        for _ in 0..self.endpoints.len() {
+        let mut attempts = self.endpoints.len();
+        while missed.len() < attempts {
             let gateway = self.current();
             let channel = match &gateway.tls {
                 Some(tls) => gateway.endpoint.connect_with_connector(tls.clone()).await,
@@ -277,13 +337,20 @@ impl Gateways {
                     let unreadable =
                         |e| explain(&gateway.url, &Status::unauthenticated(format!("{e}")));
                     let bearer = Bearer::of(self.token_file.as_deref()).map_err(unreadable)?;
-                    match call(InterceptedService::new(channel, bearer)).await {
+                    let added = CallMetadata {
+                        bearer,
+                        min_position: self.written.load(Ordering::Relaxed),
+                    };
+                    match call(InterceptedService::new(channel, added)).await {
                         Ok(response) => return Ok(response.into_inner()),
                         Err(status) if may_ask_another(&status, safe) => status,
                         Err(status) => return Err(explain(&gateway.url, &status)),
                     }
                 }
             };
+            if status.metadata().get(REASON).is_some_and(|r| r == "behind") {
+                attempts = self.endpoints.len() + BEHIND_RETRIES;
+            }
             missed.push((gateway.url.as_str(), status));
             self.turn();
         }

@@ -321,12 +321,12 @@ impl RunningReplica {
     }
 }
 
-/// Reads the configured key-encryption key, and returns its name.
+/// Reads the configured key-encryption keys.
 ///
 /// # Errors
 /// The problem with the key or its source, with a remedy.
-pub async fn check_key(settings: &Settings) -> Result<String> {
-    Ok(keys::keyring(settings).await?.kek_name())
+pub async fn check_key(settings: &Settings) -> Result<Arc<Keyring>> {
+    keys::keyring(settings).await
 }
 
 fn busy(whom: &str, address: SocketAddr, error: &std::io::Error) -> anyhow::Error {

@@ -17,6 +17,9 @@ use crate::error::{self, Error};
 /// How long a read that should include everything committed waits for a new leader.
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 
+/// How long a read that can do without it tries to catch up with the leader.
+const BRIEF_CATCH_UP: Duration = Duration::from_secs(1);
+
 /// Interval between checks whether a position has settled.
 const SETTLED_CHECK: Duration = Duration::from_millis(50);
 
@@ -96,6 +99,14 @@ impl ReplicaState {
     pub(crate) async fn catch_up(&self) -> Result<(), Error> {
         let position = self.read_index.position().await?;
         self.reach(position).await
+    }
+
+    /// Like [`catch_up`](Self::catch_up), for reads of operators that also have to work without a leader. It gives up after
+    /// [`BRIEF_CATCH_UP`], and does not try if the replica has had no contact for [`LEADER_WAIT`].
+    pub(crate) async fn try_catch_up(&self) {
+        if self.view.staleness().is_some_and(|age| age <= LEADER_WAIT) {
+            drop(tokio::time::timeout(BRIEF_CATCH_UP, self.catch_up()).await);
+        }
     }
 
     /// Prepares a read of a reader who remembers no position. A replica with a [`RECENT`] state answers by itself;

@@ -68,7 +68,7 @@ pub struct Transport {
 pub struct IssuerRequest {
     method: Method,
     pub(crate) url: String,
-    headers: HeaderMap,
+    pub(crate) headers: HeaderMap,
     body: Option<Bytes>,
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use evermint_core::mint::MintDeadline;
 use http::Method;
+use http::header::{ACCEPT, HeaderValue};
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -52,7 +53,11 @@ impl WebClient {
     /// # Errors
     /// The problem in one sentence.
     pub async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
-        self.read(IssuerRequest::bare(Method::GET, url), url).await
+        let mut request = IssuerRequest::bare(Method::GET, url);
+        // kube-apiserver serves its keys only as the media type of RFC 7517 §8.5.
+        let types = HeaderValue::from_static("application/json, application/jwk-set+json");
+        request.headers.insert(ACCEPT, types);
+        self.read(request, url).await
     }
 
     /// Sends JSON, and returns the response.

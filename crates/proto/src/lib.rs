@@ -5,6 +5,16 @@
 
 pub mod json;
 
+/// Keys of gRPC metadata, which `common.proto` describes.
+pub mod metadata {
+    /// In a request: the replica tries to catch up with the leader first.
+    pub const CATCH_UP: &str = "evermint-catch-up";
+    /// In a request: the replica answers only from this position on.
+    pub const MIN_POSITION: &str = "evermint-min-position";
+    /// In a response: the position of the replica after the call.
+    pub const POSITION: &str = "evermint-position";
+}
+
 /// The request of a method without streams.
 pub trait Method: prost::Message + Clone + 'static {
     /// The message that the method returns.
@@ -32,6 +42,14 @@ pub mod v1 {
     pub mod encoded {
         include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.rs"));
         include!(concat!(env!("OUT_DIR"), "/encoded/evermint.v1.debug.rs"));
+    }
+}
+
+impl v1::RefreshStatus {
+    /// Whether the refresh fails or has a warning.
+    pub fn has_problem(&self) -> bool {
+        let works = matches!(self.verdict(), v1::Verdict::Fresh | v1::Verdict::Pending);
+        !works || !self.cause.is_empty()
     }
 }
 

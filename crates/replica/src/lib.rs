@@ -13,7 +13,7 @@
 //! | membership | `join` (start or join a cluster), `members` (voters and standbys), `elections` |
 //! | leader | `leader_tasks` (tickets and placement), `correction` (of the cluster clock), `handover` (before it stops) |
 //! | versions | `upgrade` (the feature level), `digests` (states that differ) |
-//! | recovery | `backup`, `restart` (a new cluster from a backup or a data directory) |
+//! | recovery | `backup`, `restart` (a new cluster from a backup or a data directory), `inspect` |
 //! | operators | `status`, `peer_status`, `log_purge` (of old entries and deleted secrets), `refused` (joins, for the audit trail) |
 
 mod backup;
@@ -33,6 +33,7 @@ mod guard;
 mod handover;
 mod heartbeat;
 mod identity;
+mod inspect;
 mod join;
 mod join_limiter;
 mod layout;
@@ -74,6 +75,7 @@ pub use config::{BootstrapConfig, BuiltInTls, CACHE_BYTES, Config, PeerTlsFiles,
 pub use durable::{Damage, SyncPolicy};
 pub use error::Error;
 pub use evermint_protocol::voters::VoterHealth;
+pub use inspect::{Inspection, inspect};
 pub use metrics::Metrics;
 pub use node::Node;
 pub use peer_status::{BackupStatus, ReplicaStatus};

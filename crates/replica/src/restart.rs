@@ -52,7 +52,7 @@ pub async fn init(data_dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-fn clock() -> SharedClock {
+pub(crate) fn clock() -> SharedClock {
     SharedClock::new(Arc::new(SystemClock))
 }
 
@@ -78,14 +78,17 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
     if DiskIdentity::read(&survivor.join(disk::IDENTITY))?.is_none() {
         return Err(unusable(survivor, "is not the data directory of a replica"));
     }
-    let DataDir {
-        identity,
-        mut log,
-        machine,
-        ..
-    } = DataDir::open(survivor, config.cache_bytes, clock()).await?;
-    let member = identity.member;
+    let disk = DataDir::open(survivor, config.cache_bytes, clock()).await?;
+    let member = disk.identity.member;
     let member = member.ok_or_else(|| unusable(survivor, "does not belong to a cluster yet"))?;
+    begin(config, with_whole_log(disk).await?, Some(member.replica)).await
+}
+
+/// The state of a data directory after all entries of its log, also those that are not known to be committed.
+pub(crate) async fn with_whole_log(disk: DataDir) -> Result<State, Error> {
+    let DataDir {
+        mut log, machine, ..
+    } = disk;
     let mut state = machine.views.state().as_ref().clone();
     // Each entry of the log may have been acknowledged. It is applied only to the copy, so that the old
     // directory stays usable if the majority returns.
@@ -99,7 +102,7 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Restarted, Erro
             apply_all(&mut state, &batch.proposals, batch.at);
         }
     }
-    begin(config, state, Some(member.replica)).await
+    Ok(state)
 }
 
 async fn begin(

@@ -6,13 +6,16 @@ use std::time::Duration;
 
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::state::State;
-use evermint_protocol::voters::{RegisteredReplicas, tolerated_failures};
+use evermint_protocol::voters::{RegisteredReplicas, VoterHealth, tolerated_failures};
 use openraft::ServerState;
 
 use crate::error::Error;
 use crate::local::Local;
 use crate::members;
 use crate::peer_status::ReplicaStatus;
+
+/// After this time without contact to a leader, the other replicas count as silent.
+const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The status of a replica and its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,7 +95,14 @@ pub(crate) async fn of(local: &Local, disk_bytes: u64) -> Status {
     }
     let committed = local.raft.with_raft_state(|s| s.committed).await;
     let removed = local.removed.load(Ordering::Relaxed);
-    let health = local.health();
+    let mut health = local.health();
+    // The leader's last report says nothing about the present.
+    if local.staleness().is_some_and(|age| age > REPORT_AGE_MAX) {
+        let others = health.iter_mut().filter(|(id, _)| **id != local.me.replica);
+        for (_, health) in others.filter(|(_, health)| **health != VoterHealth::Lost) {
+            *health = VoterHealth::Silent;
+        }
+    }
     let voters = membership.voter_ids().map(ReplicaId).collect();
     Status {
         replica: local.me.replica,

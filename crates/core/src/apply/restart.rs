@@ -18,6 +18,10 @@ use crate::time::{Stamp, UnixMs};
 /// Number of skipped positions. Sandboxes accept no bundle that is older than one they have seen.
 const SKIPPED: u64 = 1 << 40;
 
+/// The cause of a refresh that a restart stopped. It is stored, and identifies these refreshes, so it never changes.
+const RESTORED: &str = "the cluster was restored from a saved state, and this single-use refresh \
+                        token may have been used since";
+
 /// The only replica of the new cluster.
 #[derive(Clone, Debug)]
 pub struct Restart {
@@ -64,6 +68,13 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
         .collect();
     tx.audit_change("restart-cluster", format_args!("replica {replica}"));
     Restarted { replica, stopped }
+}
+
+impl Health {
+    /// Whether [`restart`] stopped the refresh, and no operator has acted since.
+    pub fn is_stopped_by_restore(&self) -> bool {
+        self.is_final && self.cause == RESTORED
+    }
 }
 
 impl Tx<'_> {
@@ -116,9 +127,7 @@ impl Tx<'_> {
         let stopped = may_be_spent.map(|refresh| {
             refresh.health = Health {
                 verdict: Verdict::NeedsReauthorization,
-                cause: "the cluster was restored from a saved state, and this single-use refresh \
-                        token may have been used since"
-                    .to_owned(),
+                cause: RESTORED.to_owned(),
                 remedy:
                     "authorize again, and configure the refresh; if nothing has refreshed this \
                          credential since, `evermint provider refresh rotate` uses the token"

@@ -17,7 +17,8 @@ use crate::page::span;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The outcome of a requested mint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, strum::IntoStaticStr)]
+#[serde(rename_all = "kebab-case")]
 #[strum(serialize_all = "kebab-case")]
 pub(super) enum MintOutcome {
     /// A value is committed.
@@ -55,7 +56,7 @@ impl MintOutcome {
 
     /// Returns the outcome of the mint that was requested with the configuration `epoch`; `None` while it is
     /// open.
-    fn of(status: &v1::RefreshStatus, epoch: u64) -> Option<Self> {
+    pub(super) fn of(status: &v1::RefreshStatus, epoch: u64) -> Option<Self> {
         if status.authorization_epoch != epoch {
             return Some(Self::Voided);
         }
@@ -124,6 +125,13 @@ pub(super) struct ProgressLine {
 }
 
 impl ProgressLine {
+    /// Shows a bar for `done` of `total` steps.
+    pub(super) fn bar(&mut self, what: &str, done: usize, total: usize) {
+        const WIDTH: usize = 30;
+        let filled = "#".repeat(WIDTH * done / total.max(1));
+        self.show(&format!("[{filled:-<WIDTH$}] {done} of {total} {what}"));
+    }
+
     pub(super) fn show(&mut self, text: &str) {
         let mut stderr = std::io::stderr().lock();
         if stderr.is_terminal() {

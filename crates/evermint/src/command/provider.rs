@@ -91,7 +91,7 @@ pub enum ProviderCommand {
     #[command(after_help = refresh::CONFIGURE_EXAMPLES)]
     RefreshConfig(Box<refresh::ConfigureArgs>),
     /// The same as `provider refresh status`.
-    RefreshStatus(refresh::RefreshStatusArgs),
+    RefreshStatus(super::refresh_status::RefreshStatusArgs),
     /// The same as `provider refresh rotate`.
     Rotate(refresh::RefreshRotateArgs),
     /// Test a provider's credentials without using up single-use material.
@@ -237,7 +237,7 @@ impl ProviderCommand {
             Self::Refresh(command) => return command.run(client).await,
             Self::Profile(command) => return command.run(client).await,
             Self::RefreshConfig(args) => return refresh::configure(*args, client).await,
-            Self::RefreshStatus(args) => refresh::status(args, client).await?,
+            Self::RefreshStatus(args) => super::refresh_status::status(args, client).await?,
             Self::Rotate(args) => return refresh::rotate(args, client).await,
             Self::Test(args) => return dry_run::test(args, client).await,
         }

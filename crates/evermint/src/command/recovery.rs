@@ -161,7 +161,8 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
         if stopped > 0 {
             let text = format!(
                 "{stopped} credentials have a single-use refresh token that may have been used since; \
-                 their refresh is stopped: `evermint provider refresh status` lists them"
+                 their refresh is stopped: `evermint provider refresh status --problems --all-workspaces` lists them, and \
+                 `evermint provider rotate --restored --all-workspaces` uses them"
             );
             page.line(Cell::new(text, Tone::Warn));
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Result, anyhow};
 use clap::{Args, Subcommand};
@@ -13,15 +13,15 @@ use evermint_proto::v1::replay_policy::Kind;
 use serde_json::json;
 
 use super::mint_outcome::{MintOutcome, wait_for_mint};
-use super::provider;
+use super::refresh_status::{RefreshStatusArgs, status};
 use super::revocation::{self, CleanupArgs};
-use super::{ListArgs, ReadArgs, delete_all, only_key};
+use super::rotate_many::{self, SelectionArgs};
+use super::{delete_all, only_key};
 use crate::cli::ClientContext;
 use crate::discover::GoogleArgs;
 use crate::duration::Time;
 use crate::exit::{advised, usage};
 use crate::out::note;
-use crate::page::Style;
 use crate::value::{KeyValue, ValueReader, end, moment, unique};
 use crate::view::refresh::RefreshView;
 
@@ -49,7 +49,7 @@ pub enum RefreshCommand {
     Configure(Box<ConfigureArgs>),
     /// Show the status of refreshes: verdict, generation, expiry, next mint, owner.
     Status(RefreshStatusArgs),
-    /// Mint a new token now.
+    /// Mint a new token now, for one credential or a selection.
     Rotate(RefreshRotateArgs),
     /// Delete a refresh with its material; the value is served until it expires.
     #[command(visible_alias = "rm")]
@@ -136,26 +136,6 @@ pub struct ConfigureArgs {
     wait: Option<Time>,
 }
 
-#[derive(Args, Debug, Default)]
-pub struct RefreshStatusArgs {
-    /// Name of the provider; all providers of the workspace if not given.
-    provider: Option<String>,
-    /// Key of one credential; all if not given.
-    #[arg(long, value_name = "KEY", requires = "provider")]
-    credential_key: Option<String>,
-    #[command(flatten)]
-    read: ReadArgs,
-    /// Repeat the output until interrupted.
-    #[arg(
-        long,
-        value_name = "EVERY",
-        num_args = 0..=1,
-        require_equals = true,
-        default_missing_value = "2s"
-    )]
-    watch: Option<Time>,
-}
-
 #[derive(Args, Debug)]
 struct RefreshName {
     /// The provider's name.
@@ -167,8 +147,14 @@ struct RefreshName {
 
 #[derive(Args, Debug)]
 pub struct RefreshRotateArgs {
+    /// The provider's name.
+    #[arg(required_unless_present = "selection", conflicts_with_all = ["selection", "all_workspaces"])]
+    provider: Option<String>,
+    /// Key of the credential; may be omitted if the provider has only one refresh.
+    #[arg(long, value_name = "KEY", conflicts_with = "selection")]
+    credential_key: Option<String>,
     #[command(flatten)]
-    name: RefreshName,
+    selection: SelectionArgs,
     /// Wait for the outcome, at most for this time. The exit code is 0 if a value was minted, 1 if the mint
     /// failed, and 3 if there was no outcome in time or the mint is in doubt.
     #[arg(
@@ -186,7 +172,8 @@ pub struct RefreshRotateArgs {
         value_name = "AFTER",
         num_args = 0..=1,
         require_equals = true,
-        default_missing_value = "5m"
+        default_missing_value = "5m",
+        conflicts_with = "selection"
     )]
     revoke: Option<Time>,
 }
@@ -372,53 +359,6 @@ pub(super) async fn statuses(
     client.gateways.read(request).await
 }
 
-async fn gather(
-    args: &RefreshStatusArgs,
-    client: &ClientContext,
-) -> Result<v1::GetRefreshStatusResponse> {
-    let names: Vec<String> = match &args.provider {
-        Some(name) => vec![name.clone()],
-        None => {
-            let providers = provider::all(&ListArgs::default(), client).await?;
-            providers.into_iter().map(|p| p.name).collect()
-        }
-    };
-    let key = args.credential_key.as_deref().unwrap_or_default();
-    let mut all = v1::GetRefreshStatusResponse {
-        server_time_ms: crate::page::wall_ms(),
-        ..Default::default()
-    };
-    for name in names {
-        let mut answer = statuses(client, &name, key, args.read.consistent).await?;
-        answer.refreshes.splice(..0, all.refreshes);
-        all = answer;
-    }
-    Ok(all)
-}
-
-/// Returns all refreshes of the workspace.
-pub(super) async fn all(client: &ClientContext) -> Result<Vec<v1::RefreshStatus>> {
-    Ok(gather(&RefreshStatusArgs::default(), client)
-        .await?
-        .refreshes)
-}
-
-pub async fn status(args: RefreshStatusArgs, client: &ClientContext) -> Result<()> {
-    let Some(every) = args.watch else {
-        return client.out.show(&gather(&args, client).await?);
-    };
-    let every = every.get().max(Duration::from_millis(100));
-    loop {
-        let all = gather(&args, client).await?;
-        if Style::of_stdout().width.is_some() && !client.out.is_for_programs() {
-            // Move the cursor to the start, and clear the screen.
-            crate::out::write("\x1b[H\x1b[2J")?;
-        }
-        client.out.show_next(&all)?;
-        tokio::time::sleep(every).await;
-    }
-}
-
 /// Returns the given credential, or the only one of the provider with a refresh.
 async fn key_or_only(client: &ClientContext, name: &RefreshName) -> Result<String> {
     if let Some(key) = &name.credential_key {
@@ -429,10 +369,17 @@ async fn key_or_only(client: &ClientContext, name: &RefreshName) -> Result<Strin
 }
 
 pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<ExitCode> {
+    let Some(provider) = args.provider else {
+        return rotate_many::run(&args.selection, args.wait, client).await;
+    };
+    let name = RefreshName {
+        provider,
+        credential_key: args.credential_key,
+    };
     let request = v1::RotateCredentialRequest {
         workspace: client.workspace.clone(),
-        credential_key: key_or_only(client, &args.name).await?,
-        provider: args.name.provider,
+        credential_key: key_or_only(client, &name).await?,
+        provider: name.provider,
         wait_ms: 0,
         revoke_after_ms: args.revoke.map(Time::as_millis),
     };

@@ -11,7 +11,7 @@ use flate2::write::GzEncoder;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::{cluster, doctor, keys, refresh};
+use super::{cluster, doctor, keys, refresh_status};
 use crate::cli::ClientContext;
 use crate::out;
 use crate::page::wall_ms;
@@ -82,10 +82,13 @@ impl SupportBundleArgs {
             .as_ref()
             .map_err(|error| anyhow::anyhow!("{error:#}"));
         archive.add_json("settings.json", shown.and_then(without_secrets))?;
-        archive.add_json("doctor.json", Ok(doctor::examine(settings, client).await))?;
+        let workspaces = doctor::workspaces(client).await;
+        let findings = doctor::examine(settings, &workspaces, client).await;
+        archive.add_json("doctor.json", Ok(findings))?;
         archive.add_json("cluster.json", cluster::ask(client).await)?;
         archive.add_json("keys.json", keys::status(client, false).await)?;
-        archive.add_json("refreshes.json", refresh::all(client).await)?;
+        let refreshes = refresh_status::list(&workspaces, false, false, client).await;
+        archive.add_json("refreshes.json", refreshes.map(|list| list.refreshes))?;
         archive.add_json("audit.json", audit(client).await)?;
         match metrics {
             Ok(text) => archive.add("metrics.txt", text.as_bytes())?,

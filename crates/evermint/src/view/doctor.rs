@@ -58,7 +58,8 @@ impl CheckResults {
         );
     }
 
-    fn add(
+    /// Adds a finding; `remedy` is empty if there is nothing to do.
+    pub fn add(
         &mut self,
         check: &'static str,
         level: CheckLevel,
@@ -74,6 +75,14 @@ impl CheckResults {
         });
     }
 
+    /// The worst level that a check finds.
+    #[cfg(test)]
+    pub fn worst_of(check: impl FnOnce(&mut Self)) -> Option<CheckLevel> {
+        let mut findings = Self::default();
+        check(&mut findings);
+        findings.0.iter().map(|finding| finding.level).max()
+    }
+
     /// Whether something does not work.
     pub fn has_problem(&self) -> bool {
         self.0
@@ -84,6 +93,9 @@ impl CheckResults {
 
 impl Render for CheckResults {
     fn render(&self, page: &mut Page) {
+        if self.0.is_empty() {
+            page.line("no problem was found");
+        }
         let mut findings: Vec<&CheckResult> = self.0.iter().collect();
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
         for finding in findings {

@@ -120,6 +120,42 @@ impl Render for v1::GetRefreshStatusResponse {
     }
 }
 
+/// The answer of `provider refresh status`.
+#[derive(Debug, Serialize)]
+#[serde(transparent)]
+pub struct RefreshList {
+    pub answer: v1::GetRefreshStatusResponse,
+    #[serde(skip)]
+    pub with_workspaces: bool,
+    #[serde(skip)]
+    pub only_problems: bool,
+}
+
+impl Render for RefreshList {
+    fn render(&self, page: &mut Page) {
+        let refreshes = &self.answer.refreshes;
+        if refreshes.is_empty() && self.only_problems {
+            return page.line("no refresh has a problem");
+        }
+        if refreshes.is_empty() || !self.with_workspaces {
+            return self.answer.render(page);
+        }
+        page.set_now(self.answer.server_time_ms);
+        page.table(refreshes, "", |refresh, page| {
+            let mut row = row(refresh, page);
+            row.insert(0, ("WORKSPACE", refresh.workspace.as_str().into()));
+            row
+        });
+        for refresh in refreshes.iter().filter(|r| r.has_problem()) {
+            let named = v1::RefreshStatus {
+                provider: format!("{}/{}", refresh.workspace, refresh.provider),
+                ..refresh.clone()
+            };
+            notes(&named, page);
+        }
+    }
+}
+
 /// The answer of `provider refresh configure` and `rotate`.
 #[derive(Debug, Serialize)]
 pub struct RefreshView {

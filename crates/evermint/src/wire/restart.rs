@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use evermint_core::apply::Restarted;
-use evermint_replica::Node;
+use evermint_replica::{Error, Node};
 
 use super::{JOURNAL, config, explain, keys};
-use crate::exit::usage;
+use crate::exit::{advised, usage};
 use crate::settings::Settings;
 
 /// Creates the configured data directory as a new, empty cluster.
@@ -66,9 +66,21 @@ pub async fn recover(settings: &Settings, survivor: &Path) -> Result<Restarted> 
     File::open(&to)
         .and_then(|dir| dir.sync_all())
         .with_context(context)?;
-    evermint_replica::recover(&node, survivor)
-        .await
-        .map_err(|error| explain(error, settings))
+    let recovered = evermint_replica::recover(&node, survivor).await;
+    recovered.map_err(|error| explain_recovery(error, settings, survivor))
+}
+
+/// Adds a remedy to an error of `recover`, which uses two directories.
+fn explain_recovery(error: Error, settings: &Settings, survivor: &Path) -> anyhow::Error {
+    let dir = survivor.display();
+    match error {
+        Error::InUse(_) => advised(
+            format!("{dir} is in use by a running replica"),
+            format!("stop the replica that uses {dir}, and run the command again"),
+        ),
+        Error::Config(_) | Error::WrongKek { .. } => explain(error, settings),
+        other => anyhow::Error::new(other).context(format!("cannot recover a cluster from {dir}")),
+    }
 }
 
 /// Creates an empty mint journal in a new data directory. Another replica's journal is never changed.

@@ -8,6 +8,7 @@ mod audit_export;
 mod catalogue;
 mod compromised;
 mod docs;
+mod doctor;
 mod endpoints;
 mod errors;
 mod expiry;

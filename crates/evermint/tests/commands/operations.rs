@@ -10,13 +10,13 @@ use crate::site::ran;
 
 const PAGE: &str = include_str!("../../../../docs/operations.md");
 
-struct Host {
+pub(crate) struct Host {
     dir: tempfile::TempDir,
     environment: Vec<(&'static str, String)>,
 }
 
 impl Host {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let api = format!("127.0.0.1:{}", free_port());
         let environment = vec![
             ("EVERMINT_API_LISTEN", api.clone()),
@@ -33,7 +33,7 @@ impl Host {
 
     /// Runs shell commands that have to succeed, and returns their output.
     #[track_caller]
-    fn run(&self, commands: &str) -> String {
+    pub(crate) fn run(&self, commands: &str) -> String {
         let ran = ran(
             shell(self.dir.path(), &self.environment).args(["-exc", commands]),
             "",
@@ -47,7 +47,7 @@ impl Host {
     }
 
     /// A replica that can be asked.
-    fn serve(&self, arguments: &str) -> Serving {
+    pub(crate) fn serve(&self, arguments: &str) -> Serving {
         let log = std::fs::File::create(self.dir.path().join("log")).unwrap();
         let serving = shell(self.dir.path(), &self.environment)
             .args([

@@ -241,6 +241,18 @@ impl Keys {
     }
 }
 
+/// Fetches the keys of an issuer without caching them.
+///
+/// # Errors
+/// The reason why no token of the issuer can be verified.
+pub(crate) async fn test(web: &Arc<dyn Web>, issuer: &str) -> Result<(), String> {
+    let keys = Keys::new(Arc::clone(web), issuer.to_owned(), Duration::ZERO);
+    match keys.fetch().await?.is_empty() {
+        true => Err("its key set has no usable signing key with an id".to_owned()),
+        false => Ok(()),
+    }
+}
+
 #[derive(Deserialize)]
 struct OpenIdConfiguration {
     issuer: String,

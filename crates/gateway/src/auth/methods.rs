@@ -46,6 +46,7 @@ pub const METHODS: &[MethodPolicy] = &[
 
     row("/evermint.v1.Refreshes/ConfigureRefresh", Operator(Maintainer), "provider:write", Workspace),
     row("/evermint.v1.Refreshes/GetRefreshStatus", Operator(Reader), "provider:read", Workspace),
+    row("/evermint.v1.Refreshes/ListRefreshes", Operator(Reader), "provider:read", WorkspaceOrAll),
     row("/evermint.v1.Refreshes/RotateCredential", Operator(Maintainer), "provider:write", Workspace),
     row("/evermint.v1.Refreshes/DeleteRefresh", Operator(Maintainer), "provider:write", Workspace),
     row("/evermint.v1.Refreshes/TestCredential", Operator(Maintainer), "provider:write", Workspace),
@@ -80,6 +81,8 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Clients/ListClients", Operator(Reader), "client:read", WorkspaceOrAll),
     row("/evermint.v1.Clients/RotateClientSecret", Operator(Editor), "client:write", Workspace),
     row("/evermint.v1.Clients/DeleteClient", Operator(Editor), "client:write", Workspace),
+    // The replica sends requests to the issuers that editors have named.
+    row("/evermint.v1.Clients/TestIdentityIssuers", Operator(Editor), "client:write", WorkspaceOrAll),
 
     row("/evermint.v1.Cluster/GetClusterStatus", Operator(Reader), "config:read", Anywhere),
     row("/evermint.v1.Cluster/RemoveReplica", Operator(Admin), "config:write", Everywhere),

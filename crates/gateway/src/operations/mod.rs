@@ -8,6 +8,7 @@ pub(crate) mod audit;
 pub(crate) mod bundles;
 pub(crate) mod clients;
 pub(crate) mod cluster;
+pub(crate) mod diagnosis;
 pub(crate) mod dry_run;
 pub(crate) mod keys;
 pub(crate) mod live_tokens;

@@ -62,7 +62,12 @@ impl Operations {
         consistent: bool,
     ) -> Result<(Arc<State>, Arc<T>), Error> {
         call.require(Role::Reader, workspace)?;
-        let state = self.replica.read(consistent).await?;
+        let mut state = self.replica.read(consistent).await?;
+        if !consistent && T::named(&state, workspace, name).is_none() {
+            // Another replica may have created it a moment ago.
+            self.replica.try_catch_up().await;
+            state = self.state();
+        }
         let object = T::named(&state, workspace, name).cloned();
         let object = object.ok_or_else(|| error::not_found(T::KIND, name))?;
         Ok((state, object))

@@ -27,6 +27,7 @@ use crate::ports::AuditExport;
 use crate::reason::Reason;
 use crate::transport::anonymous::{self, AnonymousRequests};
 use crate::transport::denied_calls::{DeniedCalls, is_denied};
+use crate::transport::freshness;
 
 /// Length of the prefix of a message: a flag and the length
 /// ([gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md#requests)).
@@ -79,6 +80,12 @@ impl Middleware {
             }
             Err(error) => Status::from(error).into_http::<Body>(),
         };
+        if method
+            .zip(caller.as_ref())
+            .is_some_and(|(method, caller)| freshness::applies(method, caller))
+        {
+            freshness::report(&self.authenticator.replica, response.headers_mut());
+        }
         let code = status::code(response.headers());
         if code != Code::Ok {
             // Errors from tonic have no reason yet.
@@ -126,6 +133,9 @@ impl Middleware {
             written.map_err(|problem| error::no_audit_record(&problem))?;
         }
         let (mut head, body) = request.into_parts();
+        if freshness::applies(method, &call.caller) {
+            freshness::wait(&self.authenticator.replica, &head.headers).await?;
+        }
         head.extensions.insert(call);
         let time = self.bounds.request_time;
         let body = if method.callers == AllowedCallers::Anyone {

@@ -3,6 +3,7 @@
 pub(crate) mod anonymous;
 pub(crate) mod connections;
 pub(crate) mod denied_calls;
+mod freshness;
 pub(crate) mod health;
 pub(crate) mod http;
 pub(crate) mod middleware;

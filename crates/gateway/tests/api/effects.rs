@@ -39,12 +39,13 @@ const OPERATORS: [(&str, [CallerRole; 2]); 8] = [
 ];
 
 /// Methods that change nothing and return no secrets. Readers may call them.
-const HARMLESS: [&str; 15] = [
+const HARMLESS: [&str; 16] = [
     "Providers/ListProviders",
     "Profiles/ListProfiles",
     "Profiles/GetProfile",
     "Profiles/LintProfiles",
     "Refreshes/GetRefreshStatus",
+    "Refreshes/ListRefreshes",
     "Refreshes/ListRevocations",
     "Inference/GetRoute",
     "Inference/ListRoutes",
@@ -256,6 +257,9 @@ const ACTS: &[Act] = &[
     ),
     act("Clients/DeleteClient", Editor, &[Change], |now| {
         named(now, "spare")
+    }),
+    act("Clients/TestIdentityIssuers", Editor, &[], |now| {
+        named(now, "")
     }),
     cluster_act("Cluster/RemoveReplica", &[Change], |now| {
         let newest = now.state.replicas.keys().max().unwrap();

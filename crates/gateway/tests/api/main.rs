@@ -9,6 +9,7 @@ mod calls;
 mod certificates;
 mod clients;
 mod cluster;
+mod diagnosis;
 mod effects;
 mod harness;
 mod idp;

@@ -5,7 +5,6 @@ use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
 use evermint_core::port::StateView as _;
-use evermint_core::provider::Provider;
 use evermint_core::state::State as ClusterState;
 use evermint_proto::v1;
 use evermint_proto::v1::audit_client::AuditClient;
@@ -21,12 +20,14 @@ use crate::view::explain::{Explanation, WaitsFor};
 
 /// Maximum number of shown mints.
 const MINTS: u32 = 50;
-/// Maximum number of shown sandboxes.
-const SANDBOXES: usize = 5;
+/// Maximum number of shown sandboxes, routes and clients.
+const USERS: usize = 5;
 /// The API method that starts a mint.
 const ROTATE: &str = "/evermint.v1.Refreshes/RotateCredential";
 /// Callers that may use this API method see the sandboxes of a workspace.
 const SANDBOXES_OF: &str = "/evermint.v1.Sandboxes/ListSandboxes";
+const ROUTES_OF: &str = "/evermint.v1.Inference/ListRoutes";
+const CLIENTS_OF: &str = "/evermint.v1.Clients/ListClients";
 
 /// The name of a credential.
 #[derive(Clone, Debug, Deserialize)]
@@ -83,8 +84,9 @@ pub(super) async fn show(
             }
         }
     }
-    if reader.caller.may(SANDBOXES_OF, Some(&id.workspace)) {
-        page.fields.push(("used by", users(&state, provider)));
+    let may_list = |method: &str| reader.caller.may(method, Some(&id.workspace));
+    if let Some(users) = users(&state, &credential.id, may_list) {
+        page.fields.push(("used by", users));
     }
     Ok(html(&page))
 }
@@ -182,18 +184,89 @@ fn step(times: &Page, at: u64, text: String) -> EventRow {
     }
 }
 
-/// The sandboxes that get the credentials of a provider.
-fn users(state: &ClusterState, provider: &Provider) -> String {
+/// The sandboxes, routes and clients that get a credential. `may_list` says whether the user may call an API method.
+fn users(
+    state: &ClusterState,
+    credential: &CredentialId,
+    may_list: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let is_bound = |provider, key: &Option<CredentialKey>| {
+        credential.provider == provider && key.as_ref().is_none_or(|key| *key == credential.key)
+    };
     let sandboxes = state.sandboxes.values();
-    let using = sandboxes.filter(|sandbox| sandbox.providers.contains(&provider.id));
-    let names: Vec<&str> = using.map(|sandbox| sandbox.name.as_str()).collect();
-    match names.len() {
-        0 => "no sandbox".to_owned(),
-        n if n <= SANDBOXES => names.join(", "),
-        n => format!(
-            "{} and {} other sandboxes",
-            names[..SANDBOXES].join(", "),
-            n - SANDBOXES
+    let sandboxes = sandboxes.filter(|s| s.providers.contains(&credential.provider));
+    let routes = state.routes.values();
+    let routes = routes.filter(|r| is_bound(r.provider, &r.credential));
+    let clients = state.clients.values().filter(|client| {
+        let mut bindings = client.config.credentials.iter();
+        bindings.any(|binding| is_bound(binding.provider, &binding.key))
+    });
+    let kinds: [(&str, &str, Vec<&Name>); 3] = [
+        (
+            "sandbox",
+            SANDBOXES_OF,
+            sandboxes.map(|s| &s.name).collect(),
         ),
+        ("route", ROUTES_OF, routes.map(|r| &r.name).collect()),
+        ("client", CLIENTS_OF, clients.map(|c| &c.name).collect()),
+    ];
+    let (mut visible, mut users) = (Vec::new(), Vec::new());
+    for (kind, _, names) in kinds.iter().filter(|(_, method, _)| may_list(method)) {
+        visible.push(*kind);
+        users.extend(names.iter().map(|name| format!("{kind} {name}")));
+    }
+    match users.len() {
+        0 if visible.is_empty() => None,
+        0 => Some(format!("no {}", visible.join(", no "))),
+        n if n <= USERS => Some(users.join(", ")),
+        n => Some(format!(
+            "{} and {} more",
+            users[..USERS].join(", "),
+            n - USERS
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use evermint_core::client::{ClientAuthMethod, ClientBinding, ClientConfig, OAuthClient};
+    use evermint_core::id::{ClientId, ProviderId};
+    use evermint_core::time::UnixMs;
+
+    use super::*;
+
+    #[test]
+    fn a_client_counts_as_a_user_of_the_credentials_that_it_may_read() {
+        let id = |key: &str| CredentialId {
+            provider: ProviderId(1),
+            key: key.parse().unwrap(),
+        };
+        let client = OAuthClient {
+            id: ClientId(7),
+            workspace: Workspace::default_workspace(),
+            name: "ci".parse().unwrap(),
+            config: ClientConfig {
+                credentials: vec![ClientBinding {
+                    provider: ProviderId(1),
+                    key: Some(id("READ").key),
+                }],
+                login: ClientAuthMethod::Secrets(Vec::new()),
+                networks: Vec::new(),
+                min_lifetime_ms: None,
+                expires_at: None,
+            },
+            created_at: UnixMs(0),
+        };
+        let mut state = ClusterState::default();
+        state.clients.insert(client.id, Arc::new(client));
+        let shown = |key, may: fn(&str) -> bool| users(&state, &id(key), may);
+        assert_eq!(shown("READ", |_| true).unwrap(), "client ci");
+        let unused = shown("OTHER", |_| true).unwrap();
+        assert_eq!(unused, "no sandbox, no route, no client");
+        let hidden = shown("READ", |method| method != CLIENTS_OF).unwrap();
+        assert_eq!(hidden, "no sandbox, no route");
+        assert_eq!(shown("READ", |_| false), None);
     }
 }

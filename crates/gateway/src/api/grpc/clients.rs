@@ -102,6 +102,30 @@ impl Clients for Services {
         }))
     }
 
+    async fn test_identity_issuers(
+        &self,
+        request: Request<v1::TestIdentityIssuersRequest>,
+    ) -> Result<Response<v1::TestIdentityIssuersResponse>, Status> {
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let workspace = page::workspaces(&mut fields, &request.workspace, request.all_workspaces);
+        let workspace = fields.finish(|| workspace)?;
+        let tested = self
+            .operations
+            .test_identity_issuers(&call, workspace.as_ref());
+        let (issuers, untested) = tested.await?;
+        let issuers = issuers.into_iter().map(|tested| v1::IdentityIssuer {
+            issuer: tested.issuer,
+            rules: tested.rules,
+            example: tested.example,
+            problem: tested.problem.unwrap_or_default(),
+        });
+        Ok(Response::new(v1::TestIdentityIssuersResponse {
+            issuers: issuers.collect(),
+            untested: untested.try_into().unwrap_or(u32::MAX),
+        }))
+    }
+
     async fn delete_client(
         &self,
         request: Request<v1::DeleteClientRequest>,

@@ -169,7 +169,11 @@ pub(crate) fn refresh(
     if needs_login && config.strategy == Strategy::OAuth2RefreshToken {
         remedy.push_str(&format!(" (evermint provider login {provider})"));
     }
+    let owner = state.providers.get(&credential.id.provider);
     Some(v1::RefreshStatus {
+        workspace: credential.workspace.to_string(),
+        provider_created_at_ms: owner.map_or(0, |provider| provider.created_at.0),
+        stopped_by_restore: health.is_stopped_by_restore(),
         provider,
         credential_key: credential.id.key.to_string(),
         verdict: verdict(current).into(),

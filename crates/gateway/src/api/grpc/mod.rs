@@ -11,6 +11,7 @@ mod keys;
 mod page;
 mod profiles;
 mod providers;
+mod refresh_list;
 mod refreshes;
 mod sandboxes;
 pub(crate) mod status;

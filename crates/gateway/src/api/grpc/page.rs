@@ -21,15 +21,24 @@ pub(super) fn request(
     size: u32,
 ) -> Result<(Option<Workspace>, PageRequest), Error> {
     let mut fields = RequestValidator::default();
+    let workspace = workspaces(&mut fields, workspace, all_workspaces);
+    let after = decode(&mut fields, token);
+    fields.finish(|| Some((workspace?, PageRequest::new(after?, size))))
+}
+
+/// Decodes the choice of one workspace, or with `None` of all.
+pub(super) fn workspaces(
+    fields: &mut RequestValidator,
+    workspace: &str,
+    all_workspaces: bool,
+) -> Option<Option<Workspace>> {
     if all_workspaces && !workspace.is_empty() {
         fields.problem("workspace", "must be empty with all_workspaces");
     }
-    let workspace = match all_workspaces {
+    match all_workspaces {
         true => Some(None),
         false => fields.workspace(workspace).map(Some),
-    };
-    let after = decode(&mut fields, token);
-    fields.finish(|| Some((workspace?, PageRequest::new(after?, size))))
+    }
 }
 
 /// Decodes a token; an empty one means the first page.

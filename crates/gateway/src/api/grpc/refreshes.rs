@@ -83,6 +83,14 @@ impl Refreshes for Services {
         }))
     }
 
+    async fn list_refreshes(
+        &self,
+        request: Request<v1::ListRefreshesRequest>,
+    ) -> Result<Response<v1::ListRefreshesResponse>, Status> {
+        let (call, request) = open(request)?;
+        Ok(Response::new(self.refresh_page(&call, &request).await?))
+    }
+
     async fn rotate_credential(
         &self,
         request: Request<v1::RotateCredentialRequest>,

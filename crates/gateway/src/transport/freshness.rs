@@ -1,0 +1,37 @@
+//! Read-your-writes for operators whose calls reach different replicas, such as behind a load balancer.
+
+use axum::http::{HeaderMap, HeaderValue};
+use evermint_core::id::Position;
+use evermint_proto::metadata::{CATCH_UP, MIN_POSITION, POSITION};
+
+use crate::auth::caller::Caller;
+use crate::auth::policy::{AllowedCallers, MethodPolicy};
+use crate::error::{self, Error};
+use crate::replica_state::ReplicaState;
+
+/// Whether an operator makes the call. On a replica without logins, each caller but a sandbox is one.
+pub(super) fn applies(method: &MethodPolicy, caller: &Caller) -> bool {
+    method.callers != AllowedCallers::Anyone && !matches!(caller, Caller::Sandbox(_))
+}
+
+/// Waits until the replica is as fresh as the metadata of a request ask.
+///
+/// # Errors
+/// `UNAVAILABLE` if the replica does not reach the minimum position in time.
+pub(super) async fn wait(replica: &ReplicaState, request: &HeaderMap) -> Result<(), Error> {
+    if request.contains_key(CATCH_UP) {
+        replica.try_catch_up().await;
+    }
+    let Some(position) = request.get(MIN_POSITION) else {
+        return Ok(());
+    };
+    let position = position.to_str().ok().and_then(|text| text.parse().ok());
+    let invalid = || error::invalid_field(MIN_POSITION, "must be a number");
+    replica.reach(Position(position.ok_or_else(invalid)?)).await
+}
+
+/// Adds the position of the replica to a response. After a write, it is at least that of the write.
+pub(super) fn report(replica: &ReplicaState, response: &mut HeaderMap) {
+    let position = replica.latest().meta.position;
+    response.insert(POSITION, HeaderValue::from(position.0));
+}
