@@ -11,19 +11,22 @@ dev *ARGS:
 test *ARGS:
     cargo test {{ARGS}}
 
-# Clusters of processes under kills, pauses, partitions and power cuts
-test-long:
-    SEEDS=4000 cargo test --workspace --no-fail-fast --test instructions --test mutants --test power --test programs --test chart --test console --test monitoring --test clients --test dev --test login --test simulation --test scenarios --test mix --test campaigns --test bugs -- --test-threads=1
+# The long suites, or the named ones: `just test-long chaos power`
+test-long *SUITES:
+    .ci/full {{SUITES}}
+
+# Write the generated pages of the docs again
+docs:
+    UPDATE_DOCS=1 cargo test --workspace -- the_page_about_ the_table_in_the_docs
 
 # A release archive: target/package/evermint-VERSION-TARGET.tar.gz
 dist:
     deploy/package
 
-# Format, lints and docs, as CI checks them
+# Format and lints, as CI checks them
 check:
     cargo fmt --all --check
-    cargo clippy --workspace --all-targets -- -D warnings
-    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps
+    .ci/lint
 
 # Format, and apply clippy's suggestions
 fix:
