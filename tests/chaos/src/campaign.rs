@@ -282,7 +282,7 @@ mod tests {
         ]
         .concat();
         let violation = |at| Violation {
-            promise: "I2",
+            promise: "G2",
             at,
             what: String::new(),
         };

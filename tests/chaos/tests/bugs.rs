@@ -133,7 +133,7 @@ async fn minted(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
-    is_caught(Bug::AckBeforeFlush, "I4", async |world| {
+    is_caught(Bug::AckBeforeFlush, "G4", async |world| {
         let places = || world.members().map(|place| &world.places[place]);
         let members: Vec<Place> = world.members().collect();
         // Block all syncs from now on: the current files are what a power cut would leave.
@@ -170,7 +170,7 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ticket_that_does_not_keep_others_out_is_caught() {
-    is_caught(Bug::NoTicketCheck, "I2", async |world| {
+    is_caught(Bug::NoTicketCheck, "G2", async |world| {
         let (credential, owner) = replayable(&world).await?;
         let status = world.refresh_status(&credential).await.ok_or("no status")?;
         world.strict.hold_before(&credential.client).await;
@@ -195,7 +195,7 @@ async fn a_ticket_that_does_not_keep_others_out_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bundle_older_than_one_that_was_seen_is_caught() {
-    is_caught(Bug::NoReadBarrier, "I3", async |world| {
+    is_caught(Bug::NoReadBarrier, "G6", async |world| {
         let leader = world.leader().ok_or("no leader")?;
         let behind = world.members().find(|place| *place != leader);
         let behind = behind.ok_or("no follower")?;
@@ -219,7 +219,7 @@ async fn a_bundle_older_than_one_that_was_seen_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_past_its_end_is_caught() {
-    is_caught(Bug::NoExpiry, "I5", async |world| {
+    is_caught(Bug::NoExpiry, "G7", async |world| {
         let (credential, _) = replayable(&world).await?;
         let status = world.refresh_status(&credential).await.ok_or("no status")?;
         let lifetime = Duration::from_secs(6);

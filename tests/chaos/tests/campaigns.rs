@@ -1,5 +1,5 @@
 //! Small versions of the campaigns: a kill at every failpoint, and a power cut of each kind, with all checks.
-//! `tests/chaos/README.md` has the results of the large ones.
+//! `tests/chaos/README.md` describes the large ones.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};

@@ -1,4 +1,4 @@
-//! I7 (G8): reads succeed while a majority of the replicas is up.
+//! G8 (G8): reads succeed while a majority of the replicas is up.
 
 use super::Violation;
 use super::seen::{Seen, ms};
@@ -25,7 +25,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         let up = up(seen, *asked, line.at);
         if up.len() * 2 > seen.run.replicas {
             violations.push(Violation {
-                promise: "I7",
+                promise: "G8",
                 at: line.at,
                 what: format!("{sandbox}, {reader}: a read failed while {up:?} were up: {said:?}"),
             });

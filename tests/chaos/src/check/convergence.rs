@@ -1,4 +1,4 @@
-//! I9: replicas at the same log position have the same state, byte for byte; and at the end all replicas are
+//! Replicas at the same log position have the same state, byte for byte; and at the end all replicas are
 //! at the same position.
 
 use std::collections::BTreeMap;
@@ -23,7 +23,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         }
     }
     let broken = |what: String| Violation {
-        promise: "I9",
+        promise: "convergence",
         at: seen.end(),
         what,
     };

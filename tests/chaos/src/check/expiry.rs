@@ -1,4 +1,4 @@
-//! I5 (G7): no expired, detached or deleted value is served after its time limit, by the harness's clock.
+//! G7 (G7): no expired, detached or deleted value is served after its time limit, by the harness's clock.
 //!
 //! The issuer's expiry counts. A replica uses the cluster clock, which may be wrong while wall clocks are,
 //! and for [`CLOCK_RECOVERY`] after. A revocation has to be visible as soon as the replica's state is newer
@@ -42,7 +42,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         let known = asked.saturating_sub(staleness + STALENESS_ERROR);
         let mut broken = |what: String| {
             violations.push(Violation {
-                promise: "I5",
+                promise: "G7",
                 at: line.at,
                 what: format!("{sandbox}, {reader}, from replica {replica:?}: {what}"),
             });

@@ -1,4 +1,4 @@
-//! I6 (G5): a grant is lost only if its newest token was lost with a killed replica, and the cluster reports
+//! G5 (G5): a grant is lost only if its newest token was lost with a killed replica, and the cluster reports
 //! that.
 //!
 //! At the end, each credential works and its grant is alive. Otherwise a person has to authorize again, the
@@ -30,7 +30,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         };
         let mut broken = |what: String| {
             violations.push(Violation {
-                promise: "I6",
+                promise: "G5",
                 at: line.at,
                 what: format!("{provider}:{key}: {what}"),
             });
@@ -93,7 +93,7 @@ fn replaced(seen: &Seen<'_>) -> Vec<Violation> {
         let explained = seen.doubts_of(client).len() + revoked.count();
         let (last, count) = (replaced.last()?, replaced.len());
         (count > explained).then(|| Violation {
-            promise: "I6",
+            promise: "G5",
             at: last.invoked,
             what: format!(
                 "{client}: {count} grants had to be replaced, but only {explained} mints were in doubt"

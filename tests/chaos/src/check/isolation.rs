@@ -1,4 +1,4 @@
-//! I8 (G7): a replica without contact to the leader stops serving bundles at `max_staleness`, by its own
+//! G7 (G7): a replica without contact to the leader stops serving bundles at `max_staleness`, by its own
 //! report and by the harness's clock.
 
 use super::Violation;
@@ -27,7 +27,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         };
         let mut broken = |what: String| {
             violations.push(Violation {
-                promise: "I8",
+                promise: "G7",
                 at: line.at,
                 what: format!("{sandbox}, from replica {replica:?}: {what}"),
             });

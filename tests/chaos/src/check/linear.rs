@@ -1,4 +1,4 @@
-//! I4 (G4): the calls of each register are linearizable ([Herlihy and Wing]), checked with the algorithm of
+//! G4 (G4): the calls of each register are linearizable ([Herlihy and Wing]), checked with the algorithm of
 //! Wing, Gong and Lowe.
 //!
 //! A write with an unknown outcome stays open until the end of the history: it may take effect at any time
@@ -59,7 +59,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         .filter(|(_, calls)| !is_linearizable(calls));
     broken
         .map(|(register, calls)| Violation {
-            promise: "I4",
+            promise: "G4",
             at: calls.last().map_or(0, |made| made.invoked),
             what: format!(
                 "the {} calls of {register} are not linearizable",

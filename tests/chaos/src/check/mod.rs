@@ -1,25 +1,23 @@
 //! Checks of the recorded history, one file for each invariant. Each check is a function from the history to
 //! its violations. None of them uses the system under test.
 //!
-//! | invariant | guarantee | file | what is compared |
-//! | --- | --- | --- | --- |
-//! | I1 | G1, G3 | `tickets` | the audit trail: no overlapping tickets of a credential, no stale result |
-//! | I2 | G2 | `requests` | the issuer's records: times of requests, and how often each refresh token was presented |
-//! | I3 | G6 | `order` | each reader's generations, across replicas and reconnects |
-//! | I4 | G4 | `survival` | acknowledged writes against the final state of every replica |
-//! | I4 | G4 | `linear` | the calls of each register are linearizable |
-//! | I5 | G7 | `expiry` | served values against their expiry at the issuer, and against revocations |
-//! | I6 | G5 | `grants` | the issuer's token families against the replicated credentials, at the end |
-//! | I7 | G8 | `availability` | failed reads against the replicas that were up |
-//! | I8 | G7 | `isolation` | reads from an isolated replica |
-//! | I9 | | `convergence` | state hashes at equal log positions |
-//! | I10 | | `storms` | the number of mints at the issuer against the number that was due |
-//! | I11 | | `recovery` | after the last fault: a leader, a write, a mint, every read |
-//! | I12 | G9 | `secrets` | planted secrets, panics, and processes that ended without a fault |
-//! | | G10 | `audit` | the audit trail explains each successful request at the issuer |
-//! | | | `bite` | every fault took effect |
-//!
-//! The numbers are those of the chaos invariants (I) and of the guarantees (G).
+//! | guarantee | file | what is compared |
+//! | --- | --- | --- |
+//! | G1, G3 | `tickets` | the audit trail: no overlapping tickets of a credential, no stale result |
+//! | G2 | `requests` | the issuer's records: times of requests, and how often each refresh token was presented |
+//! | G6 | `order` | each reader's generations, across replicas and reconnects |
+//! | G4 | `survival` | acknowledged writes against the final state of every replica |
+//! | G4 | `linear` | the calls of each register are linearizable |
+//! | G7 | `expiry` | served values against their expiry at the issuer, and against revocations |
+//! | G5 | `grants` | the issuer's token families against the replicated credentials, at the end |
+//! | G8 | `availability` | failed reads against the replicas that were up |
+//! | G7 | `isolation` | reads from an isolated replica |
+//! | | `convergence` | state hashes at equal log positions |
+//! | | `storms` | the number of mints at the issuer against the number that was due |
+//! | | `recovery` | after the last fault: a leader, a write, a mint, every read |
+//! | G9 | `secrets` | planted secrets, panics, and processes that ended without a fault |
+//! | G10 | `audit` | the audit trail explains each successful request at the issuer |
+//! | | `bite` | every fault took effect |
 
 mod audit;
 mod availability;
@@ -48,7 +46,7 @@ use seen::Seen;
 /// A violated invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// Number of the invariant: `I1` to `I12`, `G10`, or `run` for a run that proves nothing.
+    /// The guarantee, such as `G2`; the name of a check without one; or `run` for a run that proves nothing.
     pub promise: &'static str,
     /// When the violation was observed.
     pub at: Nanos,

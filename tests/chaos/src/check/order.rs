@@ -1,4 +1,4 @@
-//! I3 (G6): a reader never receives an older generation than before, across replicas, reconnects and
+//! G6 (G6): a reader never receives an older generation than before, across replicas, reconnects and
 //! restarts.
 
 use std::collections::BTreeMap;
@@ -27,7 +27,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         };
         let mut broken = |what: String| {
             violations.push(Violation {
-                promise: "I3",
+                promise: "G6",
                 at: line.at,
                 what: format!("{sandbox}, {reader}, from replica {replica:?}: {what}"),
             });

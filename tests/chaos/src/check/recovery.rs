@@ -1,4 +1,4 @@
-//! I11: after the last fault, the cluster recovers within a time limit: it has one leader, accepts a write,
+//! After the last fault, the cluster recovers within a time limit: it has one leader, accepts a write,
 //! mints, and answers every read.
 
 use super::Violation;
@@ -16,7 +16,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let within = |at: &Nanos| (healed..=until).contains(at);
     let mut violations = Vec::new();
     let mut broken = |at: Nanos, what: String| {
-        let promise = "I11";
+        let promise = "recovery";
         violations.push(Violation { promise, at, what });
     };
 

@@ -1,4 +1,4 @@
-//! I2 (G2): requests to the issuer for one credential never overlap, and a rotated refresh token is never
+//! G2 (G2): requests to the issuer for one credential never overlap, and a rotated refresh token is never
 //! presented again.
 //!
 //! Some cases are allowed. A process that is stopped, or whose connection to the issuer is blocked, cannot
@@ -36,7 +36,7 @@ fn overlaps(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viol
             .filter(|first| first.ended.is_none_or(|ended| ended > second.arrived));
         let guilty = open.filter(|first| !could_not_hang_up(seen, first, second));
         violations.extend(guilty.map(|first| Violation {
-            promise: "I2",
+            promise: "G2",
             at: second.arrived,
             what: format!(
                 "{client}: request {} arrived while {} was open",
@@ -114,7 +114,7 @@ fn repeats(seen: &Seen<'_>, client: &str, requests: &[Request<'_>]) -> Vec<Viola
         doubt.map(|n| doubts.remove(n)).is_none()
     });
     let said = |(request, _): (&Request<'_>, usize)| Violation {
-        promise: "I2",
+        promise: "G2",
         at: request.arrived,
         what: format!(
             "{client}: request {} presented a rotated token again, and no mint in doubt explains it",

@@ -1,4 +1,4 @@
-//! I12 (G9): no secret is on a disk or in a log, no replica panics, and no process ends without a fault.
+//! G9 (G9): no secret is on a disk or in a log, no replica panics, and no process ends without a fault.
 //!
 //! sled panics when a disk fails; the replica handles that as a failed sync. So panics of sled count only in
 //! runs without disk faults.
@@ -24,7 +24,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
             _ => return None,
         };
         Some(Violation {
-            promise: "I12",
+            promise: "G9",
             at: line.at,
             what,
         })

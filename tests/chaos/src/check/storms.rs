@@ -1,4 +1,4 @@
-//! I10: no mint storm. During the lifetime of a token, the credential is minted only as often as it is due or
+//! No mint storm. During the lifetime of a token, the credential is minted only as often as it is due or
 //! requested, and once more for each fault.
 
 use super::Violation;
@@ -27,7 +27,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
                 DUE_MAX + asked_for(seen, client, begin, *end) + faults(seen, begin, *end);
             if count > allowed {
                 violations.push(Violation {
-                    promise: "I10",
+                    promise: "storms",
                     at: *end,
                     what: format!(
                         "{client} was minted {count} times in one token lifetime; at most {allowed} are allowed"

@@ -1,4 +1,4 @@
-//! I4 (G4): every replica has all acknowledged writes at the end.
+//! G4 (G4): every replica has all acknowledged writes at the end.
 //!
 //! Each object that operators change is a register. Its final value has to come from a call that no other
 //! acknowledged call followed; a call with an unknown outcome may have been the last.
@@ -14,7 +14,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     let mut broken = |at: Nanos, replica: usize, what: String| {
         violations.push(Violation {
-            promise: "I4",
+            promise: "G4",
             at,
             what: format!("replica {replica}: {what}"),
         });
@@ -93,7 +93,7 @@ fn missing(seen: &Seen<'_>) -> Vec<Violation> {
     }
     let fewer = seen.run.replicas.saturating_sub(told.len());
     let lost = (fewer > 0).then(|| Violation {
-        promise: "I4",
+        promise: "G4",
         at: seen.end(),
         what: format!("{fewer} replicas did not report a final state: only {told:?} did"),
     });

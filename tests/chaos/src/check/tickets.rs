@@ -1,4 +1,4 @@
-//! I1 (G1, G3): a credential has at most one open ticket, and a stale result is never committed.
+//! G1 (G1, G3): a credential has at most one open ticket, and a stale result is never committed.
 //!
 //! The audit trail has for each ticket when it was granted and when it was settled. A ticket may be settled
 //! twice: first as in doubt, then by a late response, if no newer ticket was granted.
@@ -16,7 +16,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         let mut problems = overlaps(mints);
         problems.extend(generations(mints));
         problems.into_iter().map(move |what| Violation {
-            promise: "I1",
+            promise: "G1",
             at,
             what: format!("{whose}: {what}"),
         })

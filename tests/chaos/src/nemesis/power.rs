@@ -176,7 +176,7 @@ impl Nemesis for Cut {
             let lost: Vec<_> = lines.difference(&found).collect();
             if !lost.is_empty() {
                 world.fail(format!(
-                    "I4: {}: replica {place} lost {} of {} acknowledged lines: {lost:?}",
+                    "G4: {}: replica {place} lost {} of {} acknowledged lines: {lost:?}",
                     self.name(),
                     lost.len(),
                     lines.len()
