@@ -1,7 +1,7 @@
 //! Follows a sandbox's bundle and prints changes, without any value:
 //!
 //! ```text
-//! cargo run -p evermint-client --example follow -- agent-7 http://127.0.0.1:7600 …
+//! cargo run -p evermint-client --example follow -- agent-7 http://127.0.0.1:7443 …
 //! ```
 //!
 //! `EVERMINT_TOKEN_FILE` names the file of the sandbox's token, if one is needed; `EVERMINT_CA` names

@@ -1,7 +1,7 @@
 //! Prints the placeholders of a sandbox and the endpoints at which they resolve:
 //!
 //! ```text
-//! cargo run -p evermint-client --example placeholders -- agent-7 http://127.0.0.1:7600 …
+//! cargo run -p evermint-client --example placeholders -- agent-7 http://127.0.0.1:7443 …
 //! ```
 
 use std::io::{Write as _, stdout};

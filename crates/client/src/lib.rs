@@ -6,7 +6,7 @@
 //! use evermint_client::{Client, Renewals};
 //!
 //! let client = Client::builder()
-//!     .endpoints(["https://evermint-0.example:7600", "https://evermint-1.example:7600"])
+//!     .endpoints(["https://evermint-0.example:7443", "https://evermint-1.example:7600"])
 //!     .sandbox("agent-7")
 //!     .sandbox_token_file("/run/evermint/token", Renewals::InMemory)
 //!     .build()?;

@@ -89,8 +89,7 @@ pub struct AuditRecord {
     pub trail: Trail,
 }
 
-/// Recorded events. The order is part of the stored format; add new variants at the end. The digest covers the
-/// names of the variants.
+/// Recorded events. The names of the variants are part of the stored format, and the digest covers them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[strum_discriminants(name(EventKind), derive(strum::EnumString, strum::Display))]
 #[strum_discriminants(strum(serialize_all = "lowercase"))]

@@ -39,7 +39,7 @@ pub struct Batch {
     pub proposals: Vec<Proposal>,
 }
 
-/// A change of the replicated state. The order is part of the stored format; add new variants at the end.
+/// A change of the replicated state. The names of the variants are part of the stored format.
 /// Names are stored too: a renamed variant keeps its old name for `serde` and `strum`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 #[strum(serialize_all = "kebab-case")]

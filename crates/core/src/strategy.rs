@@ -12,8 +12,8 @@ enum Spends {
     Material,
 }
 
-/// Defines a strategy in each line: variant, name, consumption of material, and description. The order is part of
-/// the stored format; add new lines at the end.
+/// Defines a strategy in each line: variant, name, consumption of material, and description. The name is part of
+/// the stored format.
 macro_rules! strategies {
     ($($(#[doc = $doc:literal])+ $variant:ident = $name:literal, $spends:ident, $about:literal;)+) => {
         /// The supported minting strategies.

@@ -8,7 +8,7 @@ use rustix::process::{
 
 use crate::exit::advised;
 
-/// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write: see `benches/README.md`.
+/// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -541,17 +541,17 @@ fn table() -> String {
 }
 
 #[test]
-fn the_documentation_lists_the_catalogue() {
+fn the_page_about_services_lists_the_catalogue() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/issuers.md");
     let text = std::fs::read_to_string(&path).unwrap();
     let (begin, end) = ("<!-- catalogue -->\n", "<!-- end -->");
     let from = text.find(begin).unwrap() + begin.len();
     let to = text.find(end).unwrap();
-    if std::env::var_os("EVERMINT_WRITE_DOCS").is_some() {
+    if std::env::var_os("UPDATE_DOCS").is_some() {
         let text = format!("{}{}{}", &text[..from], table(), &text[to..]);
         std::fs::write(&path, text).unwrap();
         return;
     }
-    let hint = "run this test with EVERMINT_WRITE_DOCS=1 to write the table";
+    let hint = "run this test with UPDATE_DOCS=1 to write the table";
     assert_eq!(text[from..to], table(), "{hint}");
 }

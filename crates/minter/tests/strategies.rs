@@ -486,3 +486,44 @@ async fn secrets_that_an_issuer_echoes_are_redacted() {
         }
     }
 }
+
+#[test]
+fn the_page_about_strategies_lists_their_material() {
+    let mut page = String::from(
+        "# Strategies\n\n<!-- Generated: `just docs` writes this page. -->\n\n\
+         A strategy is the way in which a token is minted, and its *material* is what it needs for that. Profiles fill in\n\
+         most of it. Give the rest to `evermint provider refresh configure` as `--material` or `--secret-material`.\n",
+    );
+    for strategy in Strategy::ALL {
+        page += &format!(
+            "\n## {strategy}\n\nSource of the tokens: {}.\n",
+            strategy.about()
+        );
+        let fields: Vec<_> = evermint_minter::refresher(strategy)
+            .schema()
+            .fields()
+            .collect();
+        if !fields.is_empty() {
+            page += "\n| material | required | secret | meaning |\n| --- | --- | --- | --- |\n";
+        }
+        for field in fields {
+            let required = match field.need {
+                evermint_minter::Need::Required => "yes".to_owned(),
+                evermint_minter::Need::Optional => String::new(),
+                evermint_minter::Need::Or(others) => format!("without {others}"),
+            };
+            let secret = if field.secret { "yes" } else { "" };
+            let about = field.about.replace('|', "\\|");
+            page += &format!("| `{}` | {required} | {secret} | {about} |\n", field.name);
+        }
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/strategies.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, &page).unwrap();
+    }
+    let written = std::fs::read_to_string(path).unwrap();
+    assert!(
+        written == page,
+        "UPDATE_DOCS=1 writes docs/strategies.md anew"
+    );
+}
