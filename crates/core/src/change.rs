@@ -111,7 +111,7 @@ impl Refresh {
     }
 
     /// Whether a restore has stopped it. Only an operator's rotation sends its refresh token then.
-    pub(crate) fn is_restored(&self) -> bool {
+    pub fn is_restored(&self) -> bool {
         self.health.is_final && self.health.cause == RESTORED
     }
 

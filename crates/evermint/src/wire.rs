@@ -320,12 +320,12 @@ impl RunningReplica {
     }
 }
 
-/// Reads the configured key-encryption key, and returns its name.
+/// Reads the configured key-encryption keys.
 ///
 /// # Errors
 /// The problem with the key or its source, with a remedy.
-pub async fn check_key(settings: &Settings) -> Result<String> {
-    Ok(keys::keyring(settings).await?.kek_name())
+pub async fn check_key(settings: &Settings) -> Result<Arc<Keyring>> {
+    keys::keyring(settings).await
 }
 
 /// Listens for probes. Replicas that share a host and choose only their API and peer ports all have the default address

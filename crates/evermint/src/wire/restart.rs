@@ -66,9 +66,21 @@ pub async fn recover(settings: &Settings, survivor: &Path) -> Result<Restarted> 
     File::open(&to)
         .and_then(|dir| dir.sync_all())
         .with_context(context)?;
-    evermint_replica::recover(&node, survivor)
-        .await
-        .map_err(|error| explain(error, settings))
+    let recovered = evermint_replica::recover(&node, survivor).await;
+    recovered.map_err(|error| explain_recovery(error, settings, survivor))
+}
+
+/// Adds a remedy to an error of `recover`, which uses two directories.
+fn explain_recovery(error: Error, settings: &Settings, survivor: &Path) -> anyhow::Error {
+    let dir = survivor.display();
+    match error {
+        Error::InUse(_) => advised(
+            format!("{dir} is in use by a running replica"),
+            format!("stop the replica that uses {dir}, and run the command again"),
+        ),
+        Error::Config(_) | Error::WrongKek { .. } => explain(error, settings),
+        other => anyhow::Error::new(other).context(format!("cannot recover a cluster from {dir}")),
+    }
 }
 
 /// Creates the configured data directory as a new cluster from data directories of release 44ad7b5.

@@ -10,6 +10,7 @@ pub(crate) mod bundles;
 mod client_reads;
 pub(crate) mod clients;
 pub(crate) mod cluster;
+pub(crate) mod diagnosis;
 pub(crate) mod dry_run;
 mod grants;
 mod key_material;

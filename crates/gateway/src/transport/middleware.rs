@@ -29,7 +29,7 @@ use crate::reason::Reason;
 use crate::transport::anonymous::{self, AnonymousRequests};
 use crate::transport::denied_calls::{DeniedCalls, is_denied};
 use crate::transport::message::{self, FRAME};
-use crate::transport::{browser, streams};
+use crate::transport::{browser, freshness, streams};
 
 /// The checks that every call passes.
 pub(crate) struct Middleware {
@@ -79,6 +79,12 @@ impl Middleware {
             }
             Err(error) => Status::from(error).into_http::<Body>(),
         };
+        if method
+            .zip(caller.as_ref())
+            .is_some_and(|(method, caller)| freshness::applies(method, caller))
+        {
+            freshness::report(&self.authenticator.replica, response.headers_mut());
+        }
         let code = status::code(response.headers());
         if code != Code::Ok {
             // Errors from tonic have no reason yet.
@@ -146,6 +152,9 @@ impl Middleware {
             written.map_err(|problem| error::no_audit_record(&problem))?;
         }
         let (mut head, body) = request.into_parts();
+        if freshness::applies(method, &call.caller) {
+            freshness::wait(&self.authenticator.replica, &head.headers).await?;
+        }
         let time = self.bounds.request_time;
         let body = if method.callers == AllowedCallers::Anyone {
             Body::from(
