@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
 use crate::attempts::{Attempts, WorkingAttempts, error_message, read};
-use crate::body::{BoxError, OutgoingBody, full};
+use crate::body::{BoxError, OutgoingBody};
 use crate::call::RoutableCall;
 use crate::error_response::ErrorResponse;
 use crate::json_object::JsonObject;
@@ -122,7 +122,7 @@ async fn send(
                 members: JsonObject::parse(text.as_bytes()).expect("the body is an object"),
                 streamed: false,
             },
-            false => CallBody::Raw(OutgoingBody::Once(Some(full(text.clone())))),
+            false => CallBody::Raw(OutgoingBody::Again(text.clone().into())),
         };
         let request = routed.request(route, &attempts.current, &mut content)?;
         let host = request.uri().host().unwrap_or_default().to_owned();

@@ -10,7 +10,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request, Response, StatusCode};
 use hyper::body::Incoming;
 
-use crate::attempts::{Attempts, Outcome};
+use crate::attempts::{Attempt, Attempts, Outcome};
 use crate::body::Body;
 use crate::call::{Dialect, RoutableCall};
 use crate::error_response::ErrorResponse;
@@ -42,9 +42,7 @@ pub(crate) async fn serve(state: &Arc<AgentState>, request: Request<Incoming>) -
                 head.method
             ),
         )),
-        Resolved::Routed(call) => {
-            Box::pin(pass(state, &call, named.as_deref(), &head, body)).await
-        }
+        Resolved::Routed(call) => Box::pin(pass(state, &call, named.as_deref(), &head, body)).await,
     };
     answered.unwrap_or_else(|error_response| {
         state.metrics.refused.inc();
@@ -105,7 +103,10 @@ async fn pass(
         let route = route::choose(&snapshot, named, call, None);
         let has_fallback = snapshot.routes().any(|r| r.fallback_base_url().is_some());
         let is_other = matches!(call, RoutableCall::Other { .. });
-        (route.ok().and_then(Route::timeout), has_fallback && !is_other)
+        (
+            route.ok().and_then(Route::timeout),
+            has_fallback && !is_other,
+        )
     };
     let mut content = {
         let _reading = Counted::new(&state.metrics.in_flight);
@@ -122,27 +123,28 @@ async fn pass(
     };
     loop {
         let exchange = Exchange::begin(state, head, timeout);
-        let outcome = send(state, exchange, &call, &attempts, &mut content).await;
+        let (attempt, reads_errors) = (&attempts.current, attempts.reads_errors());
+        let outcome = send(state, exchange, &call, attempt, reads_errors, &mut content).await;
         if let Some(outcome) = attempts.judge(outcome, content.is_left()).await {
             return outcome;
         }
     }
 }
 
-/// Makes the current attempt, and repeats it if the upstream rejects the token.
+/// Makes one attempt, and repeats it if the upstream rejects the token.
 async fn send(
     state: &AgentState,
     mut exchange: Exchange<'_>,
     call: &RoutedCall<'_>,
-    attempts: &Attempts<'_>,
+    attempt: &Attempt,
+    reads_errors: bool,
     content: &mut CallBody,
 ) -> Outcome {
-    let attempt = &attempts.current;
     loop {
         let snapshot = state.client.snapshot();
         let route = route::choose(&snapshot, Some(&attempt.route), call.call, None)?;
         let mut request = call.request(route, attempt, content)?;
-        if attempts.reads_errors() {
+        if reads_errors {
             request.headers_mut().remove(ACCEPT_ENCODING);
         }
         let sending = exchange.send_to_route(route, request, content.streamed());

@@ -58,7 +58,9 @@ impl OriginalRequest {
     ) -> Result<Self, ErrorResponse> {
         let (signature, rewrite) = {
             let snapshot = state.client.snapshot();
-            let resolver = snapshot.resolver(&endpoint.host, endpoint.port, target(&head))?;
+            let resolver = snapshot
+                .resolver(&endpoint.host, endpoint.port, target(&head))?
+                .with_newest_values();
             let signature = Signature::take(&resolver, &mut head)?;
             (signature, BodyRewrite::of(&resolver, head.headers()))
         };
@@ -100,7 +102,9 @@ impl OriginalRequest {
         endpoint: &ProxyTarget,
     ) -> Result<ResolvedRequest<'a>, ErrorResponse> {
         let target = target(&self.head);
-        let resolver = snapshot.resolver(&endpoint.host, endpoint.port, target)?;
+        let resolver = snapshot
+            .resolver(&endpoint.host, endpoint.port, target)?
+            .with_newest_values();
         let signature = self.signature.as_ref();
         let keys = signature.map(|signature| signature.keys(snapshot, resolver.clone()));
         let keys = keys.transpose()?;

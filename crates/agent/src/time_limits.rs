@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::StatusCode;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::names;
 use crate::error_response::ErrorResponse;
+use crate::names;
 use crate::upstream::UpstreamLimits;
 
 /// The limit that ended a call, with the option that changes it.
@@ -68,7 +68,10 @@ impl TimeLimits {
     }
 
     /// Reads the program's body within the time of the call.
-    pub(crate) async fn read_body<T>(self, reading: impl Future<Output = T>) -> Result<T, ErrorResponse> {
+    pub(crate) async fn read_body<T>(
+        self,
+        reading: impl Future<Output = T>,
+    ) -> Result<T, ErrorResponse> {
         self.within(reading).await.map_err(|why| {
             let text = format!("the body did not arrive in time: {why}");
             ErrorResponse::new(StatusCode::REQUEST_TIMEOUT, "slow-body", text)

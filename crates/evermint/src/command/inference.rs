@@ -11,7 +11,6 @@ use super::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all, route_check};
 use crate::cli::ClientContext;
 use crate::duration::Time;
 use crate::out::note;
-use crate::value::read_file;
 
 const SET_EXAMPLES: &str = "\
 A request that names the model of a route uses that route; any other name goes to inference.local.
@@ -88,7 +87,11 @@ impl InferenceCommand {
 }
 
 async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
-    let authorities = args.upstream_ca.as_deref().map(read_file).transpose()?;
+    let authorities = args
+        .upstream_ca
+        .as_deref()
+        .map(crate::input::bundle)
+        .transpose()?;
     let (name, provider) = (args.name, args.provider);
     let request = v1::SetRouteRequest {
         workspace: client.workspace.clone(),
