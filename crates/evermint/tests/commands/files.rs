@@ -162,6 +162,15 @@ async fn a_client_mints_with_its_private_key_in_any_form() {
         let refused = create("refused", file, okta);
         assert!(refused.err.contains(told), "{refused:#?}");
     }
+    let served = site.run(&[
+        "provider",
+        "create",
+        "p",
+        "--type=okta",
+        "--credential=K=@key.pem",
+    ]);
+    let advice = "--config OKTA_CLIENT_ID=VALUE --credential OKTA_PRIVATE_KEY=@FILE`";
+    assert!(served.err.contains(advice), "{served:#?}");
     site.stop().await;
 }
 

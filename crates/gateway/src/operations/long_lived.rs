@@ -143,7 +143,8 @@ impl LongLived {
         let mut command = format!("evermint provider create {name} --type {}", profile.id);
         for needed in &spec.material {
             let is_it = needed.name == material.name;
-            if !is_it && (!needed.required || profile.has_default(needed)) {
+            let is_waived = material.name == "client_private_key" && needed.name == "client_secret";
+            if !is_it && (!needed.required || is_waived || profile.has_default(needed)) {
                 continue;
             }
             let name = needed.aliases.first().unwrap_or(&needed.name);
