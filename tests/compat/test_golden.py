@@ -5,7 +5,6 @@ import hashlib
 import json
 import re
 import shutil
-import tarfile
 import tempfile
 import unittest
 from pathlib import Path
@@ -28,8 +27,7 @@ class GoldenCase(unittest.TestCase):
         self.doCleanups()
         home = Path(tempfile.mkdtemp(prefix="evermint-golden-"))
         self.addCleanup(shutil.rmtree, home)
-        with tarfile.open(HERE / "golden" / f"{commit}.tar.gz") as archive:
-            archive.extractall(home, filter="data")
+        run("tar", "-xzf", HERE / "golden" / f"{commit}.tar.gz", "--no-same-owner", "-C", home)
         self.home = home / cluster
         self.expected = json.loads((self.home / "expected.json").read_text())
         self.issuer = Issuer(self.expected["mints"])
