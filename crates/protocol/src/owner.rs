@@ -99,6 +99,10 @@ pub struct JournalFailed;
 
 /// An action for the caller, to be run in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(
+    clippy::large_enum_variant,
+    reason = "actions are run at once, and never stored"
+)]
 pub enum Action {
     /// Propose the command, then send [`Event::Proposed`].
     Propose(Command),

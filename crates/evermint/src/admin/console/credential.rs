@@ -258,6 +258,7 @@ mod tests {
                 expires_at: None,
             },
             created_at: UnixMs(0),
+            assertions: Default::default(),
         };
         let mut state = ClusterState::default();
         state.clients.insert(client.id, Arc::new(client));
