@@ -392,7 +392,11 @@ pub(super) async fn show_minted(
         code = end.code();
         let what = format!("{name}/{}", status.credential_key);
         let outcome = end.told(&what, wait.unwrap_or_default());
-        note(&format!("warning: {outcome}: {}", status.cause));
+        let cause = match (end, &status.rejected_change) {
+            (MintOutcome::Rejected, Some(change)) => &change.cause,
+            _ => &status.cause,
+        };
+        note(&format!("warning: {outcome}: {cause}"));
         let remedy = text_or(&status.remedy, "wait for the next try");
         note(&format!(
             "try: {remedy}; `evermint explain {name}` shows the next steps, and `evermint provider update {name} --credential NAME=@FILE` replaces a secret"
