@@ -117,6 +117,8 @@ def _commands(replica: Replica, lines: str) -> Iterator[str]:
 
 def _profiles(replica: Replica) -> Iterator[str]:
     """The built-in profiles with their variables, and every field that an export has after an import."""
+    if not replica.is_first_release:
+        replica.call(f"provider profile import {HERE}/later_profile.yaml")
     ids = [profile["id"] for profile in replica.json("provider profile list")["profiles"]]
     exported = replica.call(f"provider profile export {' '.join(ids)}").stdout
     for profile in yaml.safe_load_all(exported):
