@@ -2,7 +2,7 @@
 
 import pytest
 from mocks.world import world
-from sandbox import HERE
+from sandbox import HERE, PROMPT
 
 CLAUDE, GEMINI, GPT = "claude-sonnet-5-5", "gemini-3.8-flash", "gpt-6.2-sol"
 
@@ -32,11 +32,13 @@ def test_sdk(sandbox, name, api, model):
     assert not model or world.models == {model}
 
 
-def test_genai_uses_the_route_although_the_user_has_a_project(sandbox):
+@pytest.mark.parametrize(
+    "command", [program("genai"), ["gemini", "--skip-trust", "--yolo", "--prompt", PROMPT]], ids=["sdk", "cli"]
+)
+def test_googles_clients_use_the_route_although_the_user_has_settings_for_vertex(sandbox, command):
     sandbox.attach("google", GEMINI)
-    assert world.receipt in sandbox.run(
-        *program("genai"), GOOGLE_CLOUD_PROJECT="other", GOOGLE_CLOUD_LOCATION="europe-west1"
-    )
+    users = {"GOOGLE_GENAI_USE_VERTEXAI": "true", "GOOGLE_CLOUD_PROJECT": "other", "GOOGLE_CLOUD_LOCATION": "eu"}
+    assert world.receipt in sandbox.run(*command, **users)
 
 
 @pytest.mark.parametrize("model", [GEMINI, CLAUDE, None])

@@ -204,8 +204,8 @@ def vertex(location):
             raise HTTPException(404)
         if model == "count-tokens":
             return JSONResponse({"input_tokens": 1})
-        # anthropic.lib.vertex moves the model into the path, and adds this version.
-        if "model" in body or body.get("anthropic_version") != "vertex-2023-10-16":
+        # anthropic.lib.vertex moves the model into the path, and adds a version: this one, or that of Anthropic's API.
+        if "model" in body or body.get("anthropic_version") not in ("vertex-2023-10-16", "2026-10-21"):
             raise HTTPException(400)
         return await claude(model, body)
 
@@ -270,7 +270,9 @@ async def bedrock(request):
 
 
 async def anthropic(request):
-    world.accept("anthropic", request.headers.get("x-api-key"))
+    """Claude Code sends the key in `x-api-key`, and the SDK for Python as a bearer token."""
+    bearer = request.headers.get("authorization", "").removeprefix("Bearer ")
+    world.accept("anthropic", request.headers.get("x-api-key", bearer))
     body = await request.json()
     return await claude(body["model"], body)
 

@@ -103,11 +103,21 @@ fn google_by_route(variables: &mut Variables, route: Route<'_>, url: &str, has_m
     if route.model().contains("gemini") {
         variables.offer("GEMINI_MODEL", bare(route));
     }
-    // The bodies of the two APIs differ, and the agent does not translate them.
-    if is_vertex(route) {
+    // The bodies of the two APIs differ in details, and the agent does not translate them. But with a project or a
+    // location, the Vertex AI client of google-genai sends each call to the base URL itself, without a path.
+    let has_place = variables.has("GOOGLE_CLOUD_PROJECT") || variables.has("GOOGLE_CLOUD_LOCATION");
+    if is_vertex(route) && !has_place {
         variables.set("GOOGLE_VERTEX_BASE_URL", url);
-        variables.offer(USE_VERTEX, "true");
+        variables.set(USE_VERTEX, "true");
+        return;
     }
+    for name in [USE_VERTEX, "GOOGLE_GENAI_USE_ENTERPRISE"] {
+        if variables.has(name) {
+            variables.set(name, "false");
+        }
+    }
+    // Gemini CLI derives a method of authentication from the base URL, and then refuses it as invalid.
+    variables.offer("GEMINI_CLI_AUTH_OVERRIDE", "gemini-api-key");
 }
 
 /// Google's SDKs get the token from the metadata endpoint and call Vertex AI directly. Any key would prevent that.
