@@ -17,7 +17,7 @@ use reqwest::{Method, StatusCode};
 use tonic::{Code, Status};
 
 use crate::access::guarded;
-use crate::calls::{answer, bearer};
+use crate::calls::{answer, bearer, sandbox_token};
 use crate::clients::http;
 use crate::harness::{Harness, client_credentials, credentials, strings};
 use crate::idp::{AUDIENCE, ISSUER, claims};
@@ -559,6 +559,8 @@ async fn a_call_changes_and_reveals_what_the_role_of_its_caller_allows_and_nothi
         },
     });
     harness.cluster.apply(authority).outcome.unwrap();
+    // The first sandbox token of a cluster creates its signing key.
+    sandbox_token(&harness, "the-operator", "first").await;
     let tokens = OPERATORS.map(|(claim, _)| signer.sign(&claims(claim)));
     for workspace in WORKSPACES {
         restore(&harness, workspace).await;
