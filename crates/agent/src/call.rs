@@ -80,8 +80,14 @@ impl RoutableCall {
     pub(crate) fn of(method: &Method, path: &str) -> Option<Self> {
         let (version, rest) = versioned(path);
         match (method, rest) {
-            (&Method::GET, "models") => Some(Self::Models),
             (&Method::GET, rest) => {
+                // Vertex AI has the models below their publishers.
+                let below = rest.split_once("publishers/");
+                let below = below.and_then(|(_, below)| below.split_once('/'));
+                let rest = below.map_or(rest, |(_, rest)| rest);
+                if rest == "models" {
+                    return Some(Self::Models);
+                }
                 let name = decoded(rest.strip_prefix("models/")?);
                 (!name.contains("/operations/")).then_some(Self::Model(name))
             }

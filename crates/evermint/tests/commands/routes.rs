@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use evermint_agent::{Agent, Config};
 use evermint_client::Client;
 use evermint_core::proxy::Proxies;
+use evermint_ports::free_address;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -219,8 +220,12 @@ async fn the_requested_model_selects_the_route_in_each_protocol_of_vertex() {
         let (status, body) = program.send(path, None, "").await;
         assert_eq!((status, body["id"].clone()), expected);
     }
-    let (_, list) = program.send("/v1beta/models", None, "").await;
-    assert_eq!(list["models"][2]["name"], "models/gemini-3.8-flash");
+    for path in ["/v1beta/models", "/v1beta1/publishers/google/models"] {
+        let (_, list) = program.send(path, None, "").await;
+        assert_eq!(list["models"][2]["name"], "models/gemini-3.8-flash");
+        let (_, one) = program.send(&format!("{path}/{flash}"), None, "").await;
+        assert_eq!(one, list["models"][2]);
+    }
     assert!(operator.apis.calls().is_empty());
     operator.site.stop().await;
 }
@@ -437,9 +442,22 @@ async fn the_check_makes_one_call_and_its_failure_is_a_warning() {
     }
     assert_eq!(set("vertex --model claude-typo --no-check").err, "");
     assert!(operator.apis.calls().is_empty());
-    let is_recorded = |ran: &Ran| ran.out.contains("read-token");
-    operator.site.until(&["audit", "export"], is_recorded).await;
     operator.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_trail_records_that_the_check_read_a_token() {
+    let site = Site::guarded().await;
+    site.write("key", KEY);
+    let closed = format!("--config=base_url=http://{}", free_address());
+    let key = "--credential=OPENAI_API_KEY=@key";
+    site.done(&["provider", "create", "p", "--type=openai", key, &closed]);
+    let mut set = site.command(&["inference", "set", "--provider=p", "--model=m"]);
+    let done = ran(set.env_remove("EVERMINT_NO_CHECK"), "");
+    assert!(done.err.contains("its check failed"), "{done:#?}");
+    let is_recorded = |ran: &Ran| ran.out.contains("read-token");
+    site.until(&["audit", "export"], is_recorded).await;
+    site.stop().await;
 }
 
 /// When a model ends, its row in the table is replaced, and this test finds its other places.
