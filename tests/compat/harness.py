@@ -35,7 +35,9 @@ def program_under_test() -> Path:
 
 def environment() -> dict[str, str]:
     """The environment without the settings of the person who runs the checks."""
-    return {k: v for k, v in os.environ.items() if not k.startswith("EVERMINT_")}
+    inherited = {k: v for k, v in os.environ.items() if not k.startswith("EVERMINT_")}
+    # `inference set` must not call a real API.
+    return inherited | {"EVERMINT_NO_CHECK": "true"}
 
 
 def run(*command: str | Path, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
