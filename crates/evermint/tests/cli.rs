@@ -187,7 +187,7 @@ fn every_command_says_what_it_does() {
     fn walk(command: &clap::Command, path: &str) {
         let name = format!("{path} {}", command.get_name());
         assert!(command.get_about().is_some(), "{name}");
-        for arg in command.get_arguments() {
+        for arg in command.get_arguments().filter(|arg| !arg.is_hide_set()) {
             let help = arg.get_help().map(ToString::to_string);
             assert!(
                 help.is_some_and(|h| !h.is_empty()),
