@@ -66,8 +66,9 @@ fn each_main_dependency_stays_in_its_crates() {
         ("openraft", &["evermint-replica"][..]),
         ("sled", &["evermint-replica"]),
         ("ractor", &["evermint-actors"]),
-        ("saphyr-parser", &["evermint-profiles"]),
-        ("aws-sigv4", &["evermint-minter"]),
+        // `integrate` finds the values in its templates with it.
+        ("saphyr-parser", &["evermint", "evermint-profiles"]),
+        ("aws-sigv4", &["evermint-agent", "evermint-minter"]),
         // Credential helpers read tokens over HTTP. The tests call issuers and replicas.
         (
             "reqwest",

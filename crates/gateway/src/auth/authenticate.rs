@@ -17,7 +17,6 @@ use zeroize::Zeroizing;
 
 use crate::auth::admin_token::AdminToken;
 use crate::auth::caller::{AuthMethod, Caller, Operator};
-use crate::auth::certificate;
 use crate::auth::identity_token::issuer_of;
 use crate::auth::login_throttle::{LoginThrottle, TooMany};
 use crate::auth::oidc::OidcVerifier;
@@ -273,7 +272,7 @@ impl Authenticator {
         match (&self.methods.certificates, credentials.certificate()) {
             _ if self.methods.is_empty() => self.anyone(credentials),
             (Some(rules), Some(der)) => {
-                let operator = certificate::operator(der, rules).ok_or_else(|| {
+                let operator = Operator::of_certificate(der, rules).ok_or_else(|| {
                     error::unauthenticated("the client certificate contains no name")
                 })?;
                 let caller = Caller::Operator(Arc::new(operator));

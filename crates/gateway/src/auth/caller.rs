@@ -12,8 +12,9 @@ use evermint_core::port::StateView;
 use evermint_core::time::UnixMs;
 
 use crate::auth::admin_token::AdminLogin;
+use crate::auth::certificate;
 use crate::auth::client_session::ClientSession;
-use crate::auth::roles::{Role, RoleTarget, Roles};
+use crate::auth::roles::{Role, RoleRule, RoleTarget, Roles};
 use crate::auth::sandbox_token::{SandboxClaims, TokenError};
 use crate::error::{self, Error};
 use crate::reason::Reason;
@@ -73,6 +74,21 @@ pub enum AuthMethod {
     Oidc,
     /// A client certificate.
     Certificate,
+}
+
+impl Operator {
+    /// The operator that a certificate names; `None` if it contains no name.
+    pub(crate) fn of_certificate(der: &[u8], rules: &[RoleRule]) -> Option<Self> {
+        let (names, expires_at) = certificate::read(der)?;
+        Some(Self {
+            subject: names.first()?.clone(),
+            method: AuthMethod::Certificate,
+            roles: Roles::granted(rules, &names),
+            scopes: None,
+            expires_at: Some(expires_at),
+            admin_token: None,
+        })
+    }
 }
 
 impl Caller {

@@ -1,4 +1,4 @@
-//! Operators that authenticate by client certificate. TLS has verified the chain.
+//! The names, expiry and digest of a client certificate. TLS has verified the chain.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -6,9 +6,6 @@ use evermint_core::admission::sha256;
 use evermint_core::time::UnixMs;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
-
-use crate::auth::caller::{AuthMethod, Operator};
-use crate::auth::roles::{RoleRule, Roles};
 
 /// The SHA-256 digest of a certificate, as `x5t#S256` in
 /// [RFC 8705 §3.1](https://www.rfc-editor.org/rfc/rfc8705#section-3.1).
@@ -28,19 +25,6 @@ impl Thumbprint {
     pub(super) fn text(self) -> String {
         URL_SAFE_NO_PAD.encode(self.0)
     }
-}
-
-/// The operator that a certificate names; `None` if it contains no name.
-pub(crate) fn operator(der: &[u8], rules: &[RoleRule]) -> Option<Operator> {
-    let (names, expires_at) = read(der)?;
-    Some(Operator {
-        subject: names.first()?.clone(),
-        method: AuthMethod::Certificate,
-        roles: Roles::granted(rules, &names),
-        scopes: None,
-        expires_at: Some(expires_at),
-        admin_token: None,
-    })
 }
 
 /// The names in a certificate, and its expiry. Each name has its kind as a prefix: `uri:`, `dns:` and

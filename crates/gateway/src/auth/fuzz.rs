@@ -15,7 +15,6 @@ use evermint_core::time::UnixMs;
 use evermint_fuzz::Corpus;
 
 use crate::auth::caller::Operator;
-use crate::auth::certificate;
 use crate::auth::jwks::Keys;
 use crate::auth::oidc::{Oidc, OidcVerifier};
 use crate::auth::sandbox_token::{LIFETIME, RenewalChain, generate, sign, verify};
@@ -187,7 +186,7 @@ fn fuzz_a_certificate_names_its_bearer_or_nobody() {
         let key = rcgen::KeyPair::generate().unwrap();
         params.self_signed(&key).unwrap().der().to_vec()
     });
-    let names = |der: &[u8]| certificate::operator(der, &rules);
+    let names = |der: &[u8]| Operator::of_certificate(der, &rules);
     assert!(seeds.iter().all(|der| names(der).is_some()));
     Corpus::new(seeds).fuzz(|bytes| {
         if let Some(operator) = names(bytes) {
