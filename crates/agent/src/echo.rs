@@ -217,10 +217,10 @@ fn basic_credentials(request: &Request<Body>, secrets: &[SentSecret]) -> Option<
 /// The length of the longest beginning of `secret` with which `text` ends.
 fn beginning_at_end(text: &[u8], secret: &[u8]) -> usize {
     let longest = text.len().min(secret.len() - 1);
-    let mut lengths = (1..=longest).rev();
-    lengths
-        .find(|length| text.ends_with(&secret[..*length]))
-        .unwrap_or(0)
+    let end = &text[text.len() - longest..];
+    let mut beginnings = memchr::memchr_iter(secret[0], end).map(|at| &end[at..]);
+    let found = beginnings.find(|beginning| secret.starts_with(beginning));
+    found.map_or(0, <[u8]>::len)
 }
 
 /// A response body in which a detector looks for secrets.
