@@ -27,7 +27,7 @@ pub struct NotAnEndpointOverride(String);
 
 impl EndpointOverride {
     /// The replacement for `endpoint`, if this override applies to it.
-    pub(crate) fn of(&self, endpoint: &Url) -> Option<&Url> {
+    pub fn of(&self, endpoint: &Url) -> Option<&Url> {
         (self.endpoint == *endpoint).then_some(&self.by)
     }
 }

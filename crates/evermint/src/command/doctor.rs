@@ -85,6 +85,7 @@ pub(super) async fn examine(
 ) -> CheckResults {
     let mut findings = CheckResults::default();
     let mut proxies = proxies::of_environment();
+    let mut overrides = Vec::new();
     match settings {
         Ok(settings) if is_default(&settings) => {
             findings.ok(
@@ -95,6 +96,7 @@ pub(super) async fn examine(
         Ok(settings) => {
             host::check(&settings, &mut findings).await;
             store::check(&settings, client, &mut findings).await;
+            overrides.clone_from(&settings.issuers_endpoint_overrides);
             match proxies::read(&settings.issuers_proxies, None) {
                 Ok(of_replica) => proxies = of_replica,
                 Err(error) => findings.error("configuration", &error, "correct issuers.proxies"),
@@ -103,7 +105,7 @@ pub(super) async fn examine(
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
     if cluster::check(client, &mut findings).await {
-        credentials::check(workspaces, &proxies, client, &mut findings).await;
+        credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
     }
     findings
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::proxy::Proxies;
+use evermint_minter::EndpointOverride;
 use evermint_proto::v1;
 use evermint_proto::v1::Verdict;
 use futures::StreamExt as _;
@@ -21,6 +22,7 @@ const CONNECTIONS_MAX: usize = 64;
 pub(super) async fn check(
     workspaces: &ListArgs,
     proxies: &Proxies,
+    overrides: &[EndpointOverride],
     client: &ClientContext,
     findings: &mut CheckResults,
 ) {
@@ -28,7 +30,7 @@ pub(super) async fn check(
         Ok(list) => {
             let workspace = (!workspaces.all_workspaces).then_some(client.workspace.as_str());
             credentials(&list, workspace, findings);
-            issuers(&list.refreshes, proxies, findings).await;
+            issuers(&list.refreshes, proxies, overrides, findings).await;
         }
         Err(error) => findings.error("issuers", &error, "check the roles of your token"),
     }
@@ -123,10 +125,16 @@ fn remedy(refresh: &v1::RefreshStatus) -> String {
     text_or(&refresh.remedy, &explain).to_owned()
 }
 
-async fn issuers(refreshes: &[v1::RefreshStatus], proxies: &Proxies, findings: &mut CheckResults) {
+async fn issuers(
+    refreshes: &[v1::RefreshStatus],
+    proxies: &Proxies,
+    overrides: &[EndpointOverride],
+    findings: &mut CheckResults,
+) {
     let urls: BTreeSet<&str> = refreshes.iter().map(|r| r.token_url.as_str()).collect();
     let target = |url: &str| {
         let url = reqwest::Url::parse(url).ok()?;
+        let url = overrides.iter().find_map(|o| o.of(&url)).unwrap_or(&url);
         let host = url.host_str()?;
         let issuer = format!("{host}:{}", url.port_or_known_default()?);
         Some(match proxies.of(host) {
