@@ -208,6 +208,8 @@ async fn the_sandboxs_own_token_is_renewed_while_a_stream_goes_on() {
     replica.renewed("Bearer t1").await;
     clock.advance(HOUR * 4 / 5 + 1_000);
     replica.renewed("Bearer t2").await;
+    // The kill must not catch the answer on its way.
+    until_counted(&client, |m| m.renewals.get() >= 2).await;
     let asked = replica.asked().len();
     replica.kill();
     replica.serve(bundle(8, "two"));
