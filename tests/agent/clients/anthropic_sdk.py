@@ -18,6 +18,6 @@ counted = client.messages.count_tokens(model="mine", messages=call["messages"])
 print("counted:", counted.input_tokens)
 
 try:
-    client.with_options(max_retries=0).messages.batches.list()
+    client.with_options(max_retries=0).get("/v1/organizations/me", cast_to=object)
 except anthropic.NotFoundError as error:
     print("refused:", error.body["error"]["type"])

@@ -17,6 +17,6 @@ print("streamed:", "".join(chunk.choices[0].delta.content or "" for chunk in str
 print("models:", ",".join(model.id for model in client.models.list()))
 
 try:
-    client.with_options(max_retries=0).files.list()
+    client.with_options(max_retries=0).get("/organization/projects", cast_to=object)
 except openai.NotFoundError as error:
     print("refused:", error.code)
