@@ -529,19 +529,21 @@ fn shown(site: &mut Site) {
 /// Creates a support bundle, with secrets in the settings too.
 fn support_bundle(site: &mut Site) {
     let secret = site.mark("in-the-settings");
-    let kek = site.path("kept/kek");
+    let (kek, port) = (site.path("kept/kek"), site.admin);
     let settings = format!(
         "data_dir = \"{}\"\ninsecure_loopback = true\n\
-         [admin]\nlisten = \"127.0.0.1:{}\"\n[kek]\ncommand = [\"/bin/sh\", \"-c\", \"cat {} #{secret}\"]\n\
+         [issuers]\nendpoint_overrides = [\"https://oauth2.googleapis.com/token=http://127.0.0.1:{port}/\"]\n\
+         [admin]\nlisten = \"127.0.0.1:{port}\"\n[kek]\ncommand = [\"/bin/sh\", \"-c\", \"cat {} #{secret}\"]\n\
          [exec.commands.tool]\ncommand = [\"/bin/true\", \"{secret}\"]\nenv = {{ SECRET = \"{secret}\" }}\n",
         site.path("data").display(),
-        site.admin,
         kek.display()
     );
     let settings = site.keep("evermint.toml", &settings);
     let archive = site.path("kept/support.tar.gz").display().to_string();
     site.done(&["support-bundle", "--config", &settings, "--out", &archive]);
-    site.done(&["doctor", "--config", &settings]);
+    // The issuer refuses one of the client secrets.
+    assert!(!site.run(&["doctor", "--config", &settings]));
+    assert!(site.last().contains("misconfigured"), "{}", site.last());
     let mut unpack = Command::new("tar");
     unpack.args(["-xzf", &archive, "-C"]).arg(site.path("said"));
     assert!(unpack.status().expect("tar runs").success());
