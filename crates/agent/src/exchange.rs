@@ -172,7 +172,7 @@ impl<'a> Exchange<'a> {
                 None => state.upstream.call(request, None).await,
             }
         };
-        let answer = self.limits.within(calling).await;
+        let answer = self.limits.within(std::pin::pin!(calling)).await;
         if let Some((_, span)) = &mut self.running {
             span.answered(answer.as_ref().ok().and_then(|answer| answer.as_ref().ok()));
         }

@@ -112,7 +112,7 @@ async fn pass(
         let _reading = Counted::new(&state.metrics.in_flight);
         let content = CallBody::read(call, head, body, &state.limits, may_repeat);
         let limits = TimeLimits::begin(&state.limits, timeout);
-        limits.read_body(content).await??
+        limits.read_body(std::pin::pin!(content)).await??
     };
     let call = RoutedCall::new(call, head, named, &content);
     let (mut attempts, timeout) = {

@@ -236,14 +236,14 @@ impl AgentServer {
             ConnectionKind::Local => self.local.serve(&self.state, &request),
             ConnectionKind::Inference => inference::serve(&self.state, request).await,
             ConnectionKind::Bound(endpoint, scheme) => {
-                proxy::bound(&self.state, endpoint, scheme, request).await
+                Box::pin(proxy::bound(&self.state, endpoint, scheme, request)).await
             }
             ConnectionKind::Proxy | ConnectionKind::ProxyOnNetwork => {
                 let absolute = is_for_a_proxy(&request);
                 if request.method() == Method::CONNECT {
-                    proxy::connect(self, request).await
+                    Box::pin(proxy::connect(self, request)).await
                 } else if absolute {
-                    proxy::absolute(self, request).await
+                    Box::pin(proxy::absolute(self, request)).await
                 } else {
                     inference::serve(&self.state, request).await
                 }
