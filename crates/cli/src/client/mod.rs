@@ -223,6 +223,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         lifetime_ms: args.expires.map_or(0, Time::as_millis),
         name: args.name.clone(),
         narrowings,
+        connector: String::new(),
     };
     let answer = client.gateways.write(request).await?;
     if !narrow.is_empty() && answer.client.iter().any(|c| c.narrowings.is_empty()) {

@@ -205,6 +205,7 @@ mod tests {
         let bundle = v1::Bundle {
             sandbox: "s-1".into(),
             api_rules: Vec::new(),
+            logins: Vec::new(),
             generation: 120,
             revision: "0123456789abcdef".into(),
             routes: vec![v1::ResolvedRoute {

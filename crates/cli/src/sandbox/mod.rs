@@ -180,6 +180,7 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
             require_workspace: args.require_workspace,
         }),
         ttl_ms: args.ttl.map(Time::as_millis),
+        user: String::new(),
     };
     client.out.report(&done, &register(client, request).await?)
 }
@@ -301,6 +302,7 @@ async fn register_first(name: &str, client: &ClientContext) -> Result<bool> {
         providers: providers.clone(),
         identity: None,
         ttl_ms: None,
+        user: String::new(),
     };
     client.gateways.write(request).await?;
     note(&format!(

@@ -62,6 +62,11 @@ pub struct Roles {
 }
 
 impl Roles {
+    /// The workspaces in which a role is held by name.
+    pub fn workspaces(&self) -> impl Iterator<Item = &Workspace> {
+        self.workspaces.keys()
+    }
+
     /// The admin role, in every workspace.
     pub fn admin() -> Self {
         Self {

@@ -227,6 +227,7 @@ const ACTS: &[Act] = &[
             providers: vec!["p".to_owned()],
             identity: Some(identity),
             ttl_ms: None,
+            user: String::new(),
         };
         request.encode_to_vec()
     }),
@@ -451,6 +452,7 @@ fn sandbox(now: &Now, name: &str) -> Vec<u8> {
         providers: vec!["p".to_owned(), "refreshed".to_owned()],
         identity: None,
         ttl_ms: None,
+        user: String::new(),
     };
     request.encode_to_vec()
 }

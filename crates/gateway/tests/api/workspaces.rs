@@ -133,6 +133,7 @@ impl Teams {
             providers: crm,
             identity: Some(rule),
             ttl_ms: None,
+            user: String::new(),
         };
         self.harness
             .sandboxes()

@@ -83,6 +83,7 @@ impl Sandboxes {
             providers: providers.to_vec(),
             identity: None,
             ttl_ms: None,
+            user: String::new(),
         };
         let call = async |channel| sandboxes(channel).create_sandbox(request.clone()).await;
         let what = format!("create sandbox {name}");

@@ -367,5 +367,6 @@ pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Cl
         expires_at_ms: config.expires_at.map(|end| end.0),
         created_at_ms: client.created_at.0,
         login: Some(login),
+        connector: String::new(),
     }
 }

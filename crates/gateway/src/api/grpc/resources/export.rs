@@ -63,6 +63,7 @@ pub(super) fn page(
     Ok(v1::ExportResourcesResponse {
         resources,
         next_page_token,
+        omitted: Vec::new(),
     })
 }
 
