@@ -54,6 +54,16 @@
 //! # }
 //! ```
 //!
+//! In the sandbox of a user, [`Snapshot::login_required`] says whether the user has to log in at a connector, and where:
+//!
+//! ```no_run
+//! # fn demo(client: &evermint_client::Client) {
+//! if let Some(login) = client.snapshot().login_required("calendar") {
+//!     println!("{} has to connect at {:?}", login.user, login.connect_url);
+//! }
+//! # }
+//! ```
+//!
 //! The sandbox authenticates with a token of its own. [`Builder::sandbox_token`] and
 //! [`Builder::sandbox_token_file`] renew a token that the cluster issued. [`Builder::token_source`]
 //! accepts any other, such as a [`TokenFile`] that a sidecar renews. Counters are in
@@ -96,6 +106,7 @@ mod timing;
 
 pub use builder::Builder;
 pub use bundle::content::Unavailable;
+pub use bundle::login_required::LoginRequired;
 pub use bundle::snapshot::{Credential, Route, Snapshot, Token, Unusable};
 pub use client::{Changes, Client};
 #[allow(deprecated, reason = "names of release 44ad7b5")]

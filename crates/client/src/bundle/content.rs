@@ -13,15 +13,17 @@ use evermint_core::time::UnixMs;
 use evermint_proto::v1;
 use evermint_proto::v1::auth::Place;
 
+use crate::bundle::login_required::LoginRequired;
 use crate::placeholder::{Placeholders, SecretVariable};
 
 /// A bundle without its generation: exactly what the revision identifies.
 #[derive(Debug, Default)]
 pub(crate) struct BundleContent {
-    /// Without routes and credentials.
+    /// Without routes, credentials and logins.
     pub(crate) bundle: v1::Bundle,
     pub(crate) routes: Vec<RouteContent>,
     pub(crate) credentials: Vec<CredentialContent>,
+    pub(crate) logins: Vec<LoginRequired>,
     /// By the name of the provider.
     pub(crate) refusals: BTreeMap<String, Vec<RefusalRule>>,
 }
@@ -122,6 +124,7 @@ impl From<v1::Bundle> for BundleContent {
     fn from(mut bundle: v1::Bundle) -> Self {
         let routes = std::mem::take(&mut bundle.routes);
         let credentials = std::mem::take(&mut bundle.credentials);
+        let logins = std::mem::take(&mut bundle.logins);
         let refusals = bundle.api_rules.iter().map(|rules| {
             let refusals = rules.refusals.iter().filter_map(refusal);
             (rules.provider.clone(), refusals.collect())
@@ -131,6 +134,7 @@ impl From<v1::Bundle> for BundleContent {
             bundle,
             routes: routes.into_iter().map(Into::into).collect(),
             credentials: credentials.into_iter().map(Into::into).collect(),
+            logins: logins.into_iter().map(Into::into).collect(),
         }
     }
 }

@@ -20,6 +20,7 @@ use crate::bundle::cache::CachedBundle;
 use crate::bundle::content::{
     BundleContent, CredentialContent, RouteContent, TokenSlot, Unavailable,
 };
+use crate::bundle::login_required::LoginRequired;
 use crate::bundle::server_clock::ServerClock;
 use crate::placeholder::{Placeholders, ResolveError, Resolver, fits};
 
@@ -129,6 +130,17 @@ impl Snapshot {
     /// The credential of this key; keys are unique among the attached providers.
     pub fn credential(&self, key: &str) -> Option<Credential<'_>> {
         self.credentials().find(|c| c.key() == key)
+    }
+
+    /// The attached connectors at which the sandbox's user has to log in.
+    pub fn logins_required(&self) -> &[LoginRequired] {
+        self.content().map_or(&[], |c| &c.logins)
+    }
+
+    /// The login that this provider lacks, if it is a connector.
+    pub fn login_required(&self, provider: &str) -> Option<&LoginRequired> {
+        let mut logins = self.logins_required().iter();
+        logins.find(|login| login.connector == provider)
     }
 
     /// How the API of a provider reports a refused token, where it differs from status 401.
@@ -321,6 +333,11 @@ impl<'a> Route<'a> {
         self.content.route.access.as_ref()
     }
 
+    /// The login that the token lacks, if the provider is a connector.
+    pub fn login_required(self) -> Option<&'a LoginRequired> {
+        self.snapshot.login_required(self.provider())
+    }
+
     /// The token, or the reason why there is none.
     pub fn token(self) -> Token<'a> {
         Token {
@@ -379,6 +396,11 @@ impl<'a> Credential<'a> {
     pub fn endpoint(self, host: &str, port: u16) -> Option<&'a Binding> {
         let mut endpoints = self.content.endpoints.iter();
         endpoints.find(|endpoint| fits(endpoint, host, port))
+    }
+
+    /// The login that the token lacks, if the provider is a connector.
+    pub fn login_required(self) -> Option<&'a LoginRequired> {
+        self.snapshot.login_required(self.provider())
     }
 
     /// The token, or the reason why there is none.

@@ -1,0 +1,54 @@
+//! A connector for which the sandbox's user has to log in.
+
+use std::fmt;
+
+use evermint_proto::v1;
+
+/// The sandbox's user has no grant that works at a connector. After the login, the token arrives with the bundle, and the
+/// same placeholders stand for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoginRequired {
+    /// The connector's name, which is the provider of its credentials and routes.
+    pub connector: String,
+    /// The app's id of the user.
+    pub user: String,
+    /// `missing` if the user has not connected, `ended` if the issuer refuses the grant.
+    pub grant: String,
+    /// The app's page where the user connects, if the connector names one.
+    pub connect_url: Option<String>,
+    /// The path of the cluster's API at which the app creates a link with a POST.
+    pub link_path: String,
+}
+
+impl From<v1::LoginRequired> for LoginRequired {
+    fn from(login: v1::LoginRequired) -> Self {
+        Self {
+            connector: login.connector,
+            user: login.user,
+            grant: login.grant,
+            connect_url: Some(login.connect_url).filter(|url| !url.is_empty()),
+            link_path: login.link_path,
+        }
+    }
+}
+
+impl fmt::Display for LoginRequired {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (connector, user) = (&self.connector, &self.user);
+        match self.grant.as_str() {
+            "missing" => write!(f, "user {user:?} has not connected {connector}")?,
+            _ => write!(f, "the login of user {user:?} at {connector} has ended")?,
+        }
+        match &self.connect_url {
+            Some(url) => write!(f, "; ask the user to connect at {url}"),
+            None => write!(
+                f,
+                "; the user needs a link, from `evermint connector link` or POST {}",
+                self.link_path
+            ),
+        }
+    }
+}
+
+impl std::error::Error for LoginRequired {}
