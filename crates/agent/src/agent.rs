@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_client::Client;
+use evermint_client::{Client, LoginRequired};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
 
@@ -135,6 +135,12 @@ impl Agent {
             waited: bound,
             cause,
         })
+    }
+
+    /// The attached connectors at which the sandbox's user has to log in.
+    pub fn logins_required(&self) -> Vec<LoginRequired> {
+        let snapshot = self.server.state.client.snapshot();
+        snapshot.logins_required().to_vec()
     }
 
     /// Accepts no new requests and waits up to `grace` for the running ones. Returns whether all of

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use evermint_client::LoginRequired;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER};
-use http::{HeaderName, HeaderValue, Response, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::router::call::Dialect;
@@ -13,6 +15,11 @@ use crate::upstream::body::Body;
 
 /// Marks the agent's own responses, in contrast to those of an upstream, with a stable reason code.
 pub(crate) const REASON: HeaderName = HeaderName::from_static("x-evermint-reason");
+
+/// The fields of a required login as a query string, for protocols whose errors have no place for them.
+const LOGIN: HeaderName = HeaderName::from_static("x-evermint-login");
+/// What is escaped in the values of that header.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// An error response of the agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,6 +32,8 @@ pub(crate) struct ErrorResponse {
     pub(crate) message: String,
     /// The value of `Retry-After`.
     pub(crate) retry_after: Option<Duration>,
+    /// The login without which the call fails.
+    login: Option<Box<LoginRequired>>,
 }
 
 impl ErrorResponse {
@@ -38,6 +47,7 @@ impl ErrorResponse {
             reason,
             message: message.into(),
             retry_after: None,
+            login: None,
         }
     }
 
@@ -49,11 +59,53 @@ impl ErrorResponse {
         }
     }
 
+    /// The sandbox's user has to log in. With 401, MCP clients and SDKs would start a login of their own.
+    pub(crate) fn login_required(login: &LoginRequired) -> Self {
+        Self {
+            login: Some(Box::new(login.clone())),
+            ..Self::new(StatusCode::FORBIDDEN, "login-required", login.to_string())
+        }
+    }
+
+    /// Adds the headers that a response with this error has in every format.
+    pub(crate) fn mark(&self, headers: &mut HeaderMap) {
+        headers.insert(REASON, HeaderValue::from_static(self.reason));
+        let pair = |(name, value)| format!("{name}={}", utf8_percent_encode(value, RESERVED));
+        let pairs: Vec<_> = self.details().map(pair).collect();
+        if !pairs.is_empty() {
+            let text = pairs.join("&").parse();
+            headers.insert(LOGIN, text.expect("it has only printable ASCII"));
+        }
+    }
+
+    /// Adds the fields of a required login to a JSON object.
+    pub(crate) fn describe(&self, object: &mut Value) {
+        for (name, value) in self.details() {
+            object[name] = value.into();
+        }
+    }
+
+    /// The names are those in the refusal of the cluster's HTTP API.
+    fn details(&self) -> impl Iterator<Item = (&'static str, &str)> {
+        self.login.iter().flat_map(|login| {
+            let page = login.connect_url.as_deref();
+            let fields = [
+                ("connector", login.connector.as_str()),
+                ("user", login.user.as_str()),
+                ("grant", login.grant.as_str()),
+                ("link_path", login.link_path.as_str()),
+            ];
+            fields
+                .into_iter()
+                .chain(page.map(|url| ("connect_url", url)))
+        })
+    }
+
     /// The response in the error format of this dialect.
     pub(crate) fn response(&self, dialect: Dialect) -> Response<Body> {
         let mut response = json_response(self.status, &self.body(dialect));
         let headers = response.headers_mut();
-        headers.insert(REASON, HeaderValue::from_static(self.reason));
+        self.mark(headers);
         if let Some(retry_after) = self.retry_after {
             headers.insert(RETRY_AFTER, retry_after.as_secs().max(1).into());
         }
@@ -72,7 +124,7 @@ impl ErrorResponse {
             504 => ("timeout_error", "DEADLINE_EXCEEDED"),
             _ => ("api_error", "INTERNAL"),
         };
-        match dialect {
+        let mut body = match dialect {
             Dialect::OpenAi => json!({"error": {
                 "message": message,
                 "type": if self.status.is_server_error() { "server_error" } else { "invalid_request_error" },
@@ -94,7 +146,14 @@ impl ErrorResponse {
                     "domain": "evermint",
                 }],
             }}),
+        };
+        if self.login.is_some() {
+            self.describe(match dialect {
+                Dialect::OpenAi | Dialect::Anthropic => &mut body["error"],
+                Dialect::Google => &mut body["error"]["details"][0]["metadata"],
+            });
         }
+        body
     }
 }
 

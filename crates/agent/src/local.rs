@@ -1,13 +1,15 @@
 //! The loopback listener: health, readiness, metrics and metadata endpoints.
 
+use evermint_client::Snapshot;
 use http::{Method, Request, Response, StatusCode};
 
 use crate::config::{Cloud, Metadata};
-use crate::error_response::{text, typed};
+use crate::error_response::{ErrorResponse, text, typed};
 use crate::metadata::request::MetadataRequest;
 use crate::metadata::{aws, azure, google, provider};
 use crate::state::AgentState;
 use crate::upstream::body::Body;
+use crate::upstream::first_token::{self, is_expected};
 
 pub(crate) struct LocalEndpoints {
     metadata: Vec<Metadata>,
@@ -33,7 +35,11 @@ impl LocalEndpoints {
         self.metadata.iter().find(|m| m.cloud == cloud)
     }
 
-    pub(crate) fn serve<B>(&self, state: &AgentState, request: &Request<B>) -> Response<Body> {
+    pub(crate) async fn serve<B>(
+        &self,
+        state: &AgentState,
+        request: &Request<B>,
+    ) -> Response<Body> {
         let snapshot = state.client.snapshot();
         let path = request.uri().path();
         match path {
@@ -77,14 +83,27 @@ impl LocalEndpoints {
             query: request.uri().query(),
             headers: request.headers(),
         };
+        // SDKs give up soon on the requests by which they detect Google's endpoint.
+        if cloud != Cloud::Google || path.ends_with("/token") {
+            let lacks_token = |snapshot: &Snapshot| {
+                let found = provider(snapshot, metadata);
+                found.is_ok_and(|p| p.credentials.iter().any(|c| is_expected(c.token())))
+            };
+            first_token::wait(state, None, lacks_token).await;
+        }
+        let snapshot = state.client.snapshot();
         let provider = provider(&snapshot, metadata);
-        let answered = match cloud {
+        let login = provider.as_ref().ok().and_then(|p| p.login_required());
+        let mut answered = match cloud {
             Cloud::Google => google::serve(provider, &request),
             Cloud::Aws => aws::serve(provider, &request, &self.aws_key),
             Cloud::Azure => azure::serve(provider, &request, &self.azure_key),
         };
         if answered.status() == StatusCode::OK {
             state.metrics.metadata.inc();
+        }
+        if let Some(login) = login.filter(|_| answered.status() == StatusCode::FORBIDDEN) {
+            ErrorResponse::login_required(login).mark(answered.headers_mut());
         }
         answered
     }

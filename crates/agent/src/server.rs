@@ -234,7 +234,7 @@ impl AgentServer {
             );
         }
         match kind {
-            ConnectionKind::Local => self.local.serve(&self.state, &request),
+            ConnectionKind::Local => Box::pin(self.local.serve(&self.state, &request)).await,
             ConnectionKind::Inference => inference::serve(&self.state, request).await,
             ConnectionKind::Bound(endpoint, scheme) => {
                 Box::pin(proxy::bound(&self.state, endpoint, scheme, request)).await

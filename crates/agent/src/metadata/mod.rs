@@ -12,7 +12,7 @@ pub(crate) mod request;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use evermint_client::{Credential, PlainVariable, Snapshot, Token};
+use evermint_client::{Credential, LoginRequired, PlainVariable, Snapshot, Token};
 use evermint_core::secret::Secret;
 use http::StatusCode;
 
@@ -39,6 +39,8 @@ pub(crate) enum MetadataProblem {
     HasRules(String),
     #[error("provider {0:?} has no such value now: {1}")]
     NoValue(String, String),
+    #[error("{0}")]
+    LoginRequired(Box<LoginRequired>),
     #[error(
         "the token of provider {provider:?} is for {minted}, not for {requested}; attach a provider for it"
     )]
@@ -53,7 +55,7 @@ impl MetadataProblem {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Unauthorized => StatusCode::UNAUTHORIZED,
-            Self::HasRules(_) => StatusCode::FORBIDDEN,
+            Self::HasRules(_) | Self::LoginRequired(_) => StatusCode::FORBIDDEN,
             Self::NotReady | Self::NoValue(..) => StatusCode::SERVICE_UNAVAILABLE,
             Self::OtherAudience { .. } => StatusCode::BAD_REQUEST,
             Self::None | Self::Several => StatusCode::NOT_FOUND,
@@ -143,7 +145,14 @@ impl<'a> ProviderCredentials<'a> {
                 why = unusable.to_string();
             }
         }
-        Err(MetadataProblem::NoValue(self.name.to_owned(), why))
+        Err(match self.login_required() {
+            Some(login) => MetadataProblem::LoginRequired(Box::new(login.clone())),
+            None => MetadataProblem::NoValue(self.name.to_owned(), why),
+        })
+    }
+
+    pub(crate) fn login_required(&self) -> Option<&'a LoginRequired> {
+        self.credentials.first()?.login_required()
     }
 }
 

@@ -17,6 +17,7 @@ pub(crate) mod token_fields;
 
 use std::sync::Arc;
 
+use evermint_client::{Credential, Snapshot};
 use http::header::{CONTENT_TYPE, COOKIE, HOST};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -29,7 +30,7 @@ use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 
 use crate::config::Unbound;
-use crate::error_response::{ErrorResponse, REASON, json_response};
+use crate::error_response::{ErrorResponse, json_response};
 use crate::proxy::destination::NoConnection;
 use crate::proxy::placeholder::OriginalRequest;
 use crate::proxy::target::{ProxyTarget, default_port};
@@ -40,6 +41,7 @@ use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::names;
 use crate::upstream::body::Body;
 use crate::upstream::exchange::{Attempt, Exchange, is_grpc};
+use crate::upstream::first_token::is_expected;
 use crate::upstream::{Protocol, UpstreamFailure, body, strip};
 
 const UNREACHABLE: (StatusCode, &str) = (StatusCode::BAD_GATEWAY, "upstream-unreachable");
@@ -225,6 +227,12 @@ async fn exchange(
         let (status, reason) = UNREACHABLE;
         ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
     };
+    let lacks_token = |snapshot: &Snapshot| {
+        let mut bound = snapshot.credentials();
+        let is_bound = |c: Credential<'_>| c.endpoint(&endpoint.host, endpoint.port).is_some();
+        bound.any(|c| is_expected(c.token()) && is_bound(c) && original.names(c))
+    };
+    exchange.wait_for_token(lacks_token).await;
     loop {
         let snapshot = state.client.snapshot();
         let resolved = original.resolve(&snapshot, endpoint)?;
@@ -321,11 +329,10 @@ fn bad(text: &str) -> ErrorResponse {
 
 /// An error response in a general format, since the caller's SDK is unknown.
 fn refuse(error_response: &ErrorResponse) -> Response<Body> {
-    let body = json!({"error": error_response.reason, "message": error_response.message});
+    let mut body = json!({"error": error_response.reason, "message": error_response.message});
+    error_response.describe(&mut body);
     let mut response = json_response(error_response.status, &body);
-    response
-        .headers_mut()
-        .insert(REASON, HeaderValue::from_static(error_response.reason));
+    error_response.mark(response.headers_mut());
     response
 }
 
@@ -343,7 +350,7 @@ fn refuse_grpc(error_response: &ErrorResponse) -> Response<Body> {
     let mut response = Response::new(body::empty());
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert(REASON, HeaderValue::from_static(error_response.reason));
+    error_response.mark(headers);
     headers.insert("grpc-status", HeaderValue::from(code));
     let message = message.parse().expect("it has only printable ASCII");
     headers.insert("grpc-message", message);

@@ -121,6 +121,19 @@ impl OriginalRequest {
         self.body.streamed()
     }
 
+    /// Whether the request may have a placeholder of this credential. Basic authentication hides the name of a variable.
+    pub(crate) fn names(&self, credential: Credential<'_>) -> bool {
+        let headers = self.head.headers().values().map(HeaderValue::as_bytes);
+        let mut parts = headers
+            .chain([target(&self.head).as_bytes()])
+            .chain(self.whole.as_deref());
+        parts.any(|part| {
+            let mut variables = credential.variables().iter();
+            part.starts_with(b"Basic ")
+                || variables.any(|v| memchr::memmem::find(part, v.key.as_bytes()).is_some())
+        })
+    }
+
     /// Resolves every placeholder.
     ///
     /// # Errors
@@ -138,15 +151,16 @@ impl OriginalRequest {
         let keys = signature.map(|signature| signature.keys(snapshot, resolver.clone()));
         let keys = keys.transpose()?;
         let mut head = self.head.clone();
-        let mut any = headers(&resolver, head.headers_mut())? || keys.is_some();
-        if let Some(resolved) = resolver.target(target)? {
+        let refused = |error| refusal(snapshot, error);
+        let mut any = headers(snapshot, &resolver, head.headers_mut())? || keys.is_some();
+        if let Some(resolved) = resolver.target(target).map_err(refused)? {
             any = true;
             let mut url = head.uri().clone().into_parts();
             url.path_and_query = Some(resolved.expose().try_into().map_err(|_| unfit())?);
             *head.uri_mut() = Uri::from_parts(url).map_err(|_| unfit())?;
         }
         let rewritten = match (&self.rewrite, &self.whole) {
-            (Some(rewrite), Some(whole)) => rewrite.resolve(&resolver, whole)?,
+            (Some(rewrite), Some(whole)) => rewrite.resolve(&resolver, whole).map_err(refused)?,
             _ => None,
         };
         any |= rewritten.is_some();
@@ -214,20 +228,35 @@ fn target(head: &Request<()>) -> &str {
         .map_or("/", PathAndQuery::as_str)
 }
 
-fn headers(resolver: &Resolver<'_>, headers: &mut HeaderMap) -> Result<bool, ErrorResponse> {
+fn headers(
+    snapshot: &Snapshot,
+    resolver: &Resolver<'_>,
+    headers: &mut HeaderMap,
+) -> Result<bool, ErrorResponse> {
     let mut any = false;
     for name in headers.keys() {
         resolver.verbatim(name.as_str().as_bytes())?;
     }
     for (name, value) in headers.iter_mut() {
         let resolved = resolver.header(name.as_str(), value.as_bytes());
-        if let Some(resolved) = resolved? {
+        if let Some(resolved) = resolved.map_err(|error| refusal(snapshot, error))? {
             any = true;
             *value = HeaderValue::from_bytes(resolved.expose()).map_err(|_| unfit())?;
             value.set_sensitive(true);
         }
     }
     Ok(any)
+}
+
+/// A placeholder may have no value because the sandbox's user has to log in.
+fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse {
+    let ResolveError::Unresolved { key } = &error else {
+        return error.into();
+    };
+    let has_variable = |c: &Credential<'_>| c.variables().iter().any(|v| v.key == *key);
+    let credential = snapshot.credentials().find(has_variable);
+    let login = credential.and_then(Credential::login_required);
+    login.map_or_else(|| error.into(), ErrorResponse::login_required)
 }
 
 impl From<ResolveError> for ErrorResponse {

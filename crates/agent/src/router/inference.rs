@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use evermint_client::Route;
+use evermint_client::{Route, Snapshot};
 use evermint_metrics::Counted;
 use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
@@ -22,6 +22,7 @@ use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::names;
 use crate::upstream::body::Body;
 use crate::upstream::exchange::Exchange;
+use crate::upstream::first_token::is_expected;
 use crate::upstream::time_limits::TimeLimits;
 
 /// Forwards a call to the upstream of its route.
@@ -161,6 +162,11 @@ async fn send(
     reads_errors: bool,
     content: &mut CallBody,
 ) -> Outcome {
+    let lacks_token = |snapshot: &Snapshot| {
+        let route = snapshot.route(&attempt.route);
+        route.is_some_and(|route| is_expected(route.token()))
+    };
+    exchange.wait_for_token(lacks_token).await;
     loop {
         let snapshot = state.client.snapshot();
         let route = route::choose(&snapshot, Some(&attempt.route), call.call, None)?;

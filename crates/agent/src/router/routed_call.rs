@@ -275,6 +275,9 @@ fn add(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
 
 /// Adds the route's token in the place that the upstream expects.
 fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri, ErrorResponse> {
+    if let Some(login) = route.login_required() {
+        return Err(ErrorResponse::login_required(login));
+    }
     let token = route.token();
     token.usable().map_err(|why| {
         let (route, provider) = (route.name(), route.provider());

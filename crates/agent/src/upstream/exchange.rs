@@ -26,7 +26,9 @@ use crate::upstream::rejected_token::RejectedToken;
 use crate::upstream::response_body::ResponseBody;
 use crate::upstream::time_limits::TimeLimits;
 use crate::upstream::upgrade::Upgrade;
-use crate::upstream::{self, Protocol, UpstreamFailure, body, expect, refusal, strip, upgrade};
+use crate::upstream::{
+    self, Protocol, UpstreamFailure, body, expect, first_token, refusal, strip, upgrade,
+};
 
 /// One request of a program, with its attempts.
 pub(crate) struct Exchange<'a> {
@@ -121,6 +123,14 @@ impl<'a> Exchange<'a> {
         reading: impl Future<Output = T>,
     ) -> Result<T, ErrorResponse> {
         self.limits.read_body(reading).await
+    }
+
+    /// Waits for a token that is being minted, within the time of the call.
+    pub(crate) async fn wait_for_token(&self, lacks_token: impl Fn(&Snapshot) -> bool) {
+        if lacks_token(&self.state.client.snapshot()) {
+            let deadline = self.limits.deadline();
+            Box::pin(first_token::wait(self.state, deadline, lacks_token)).await;
+        }
     }
 
     /// Like [`Self::send`], for a request with the token of `route`.

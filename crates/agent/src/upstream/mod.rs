@@ -6,6 +6,7 @@ pub(crate) mod connector;
 pub(crate) mod echo;
 pub(crate) mod exchange;
 pub(crate) mod expect;
+pub(crate) mod first_token;
 pub(crate) mod refusal;
 pub(crate) mod rejected_token;
 pub(crate) mod response_body;

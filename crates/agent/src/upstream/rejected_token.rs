@@ -44,9 +44,12 @@ impl RejectedToken {
         }
     }
 
-    /// Whether there is another usable token now.
+    /// Whether another attempt has another outcome: there is a newer usable token, or the user has to log in.
     fn is_replaced(&self, client: &Client) -> bool {
         let snapshot = client.snapshot();
+        if snapshot.login_required(&self.provider).is_some() {
+            return true;
+        }
         let current = match &self.route {
             Some(name) => snapshot
                 .route(name)

@@ -1,0 +1,34 @@
+//! Lets a call wait for a token that is about to be minted, such as that of a user who was idle.
+
+use evermint_client::{Snapshot, Token, Unusable};
+use evermint_core::credential::Verdict;
+use tokio::time::{Instant, timeout_at};
+
+use crate::state::AgentState;
+
+/// Whether the cluster has no token yet, and knows no reason why the mint would fail.
+pub(crate) fn is_expected(token: Token<'_>) -> bool {
+    match token.usable() {
+        Err(Unusable::Unavailable(why)) => {
+            matches!(why.verdict, Some(Verdict::Pending | Verdict::Fresh))
+        }
+        Ok(()) | Err(Unusable::Expired | Unusable::Stale(_)) => false,
+    }
+}
+
+/// Waits while `lacks_token` holds for the bundle: as long as for the replacement of a rejected token, and at most until
+/// the call's deadline.
+pub(crate) async fn wait(
+    state: &AgentState,
+    deadline: Option<Instant>,
+    lacks_token: impl Fn(&Snapshot) -> bool,
+) {
+    let until = Instant::now() + state.limits.rotation;
+    let until = deadline.map_or(until, |deadline| deadline.min(until));
+    let mut changes = state.client.subscribe();
+    while lacks_token(&state.client.snapshot()) {
+        if !matches!(timeout_at(until, changes.changed()).await, Ok(Ok(_))) {
+            return;
+        }
+    }
+}
