@@ -1,9 +1,11 @@
 import asyncio
 import base64
+import pickle
 import ssl
 import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import parse_qs, urlsplit
 
 import pytest
 from conftest import Replica, error
@@ -233,3 +235,28 @@ def test_no_secret_is_in_a_repr_a_log_or_an_error(make, caplog):
         make(token="hunter2\nhunter2").token()
     shown = f"{source} {vars(source)} {token} {raised.value} {caplog.text}"
     assert "hunter2" not in shown and token.value not in shown
+
+
+def test_the_id_of_a_user_arrives_unchanged_and_is_never_empty(replicas, make, read):
+    user = "zo\u00eb+1&workspace=other@example.com"
+    assert read(make("calendar", user=user)) == "live-1"
+    assert parse_qs(urlsplit(replicas[0].requests[0].path).query) == {"user": [user]}
+    with pytest.raises(evermint.ConfigurationError):
+        make("calendar", user="")
+
+
+def test_an_ended_grant_says_where_to_log_in_and_the_source_works_after_the_login(replicas, make, read):
+    source = make("calendar", user="u-1")
+    read(source)
+    fields = {"connector": "calendar", "user": "u-1", "grant": "ended", "link_path": "/v1/connectors/calendar/links"}
+    replicas[0].override = lambda: (409, {}, {**error(409, "login-required")[2], **fields})
+    with pytest.raises(evermint.LoginRequiredError) as raised:
+        read(source, refused="live-1")
+    for login in (raised.value, pickle.loads(pickle.dumps(raised.value))):
+        assert {name: getattr(login, name) for name in fields} == fields
+        assert (login.reason, login.connect_url) == ("login-required", None)
+    assert isinstance(raised.value, evermint.RefusedError)
+    assert source.cached() is None
+    replicas[0].override = None
+    replicas[0].mint()
+    assert read(source) == "live-2"

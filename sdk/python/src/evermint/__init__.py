@@ -4,8 +4,16 @@ The adapters are modules named after their libraries: `evermint.httpx`, `evermin
 `evermint.azure`, `evermint.boto3`, `evermint.openai` and `evermint.anthropic`.
 """
 
-from ._errors import ConfigurationError, EvermintError, RefusedError, UnavailableError
+from ._errors import ConfigurationError, EvermintError, LoginRequiredError, RefusedError, UnavailableError
 from ._source import TokenSource
 from ._token import Token
 
-__all__ = ["ConfigurationError", "EvermintError", "RefusedError", "Token", "TokenSource", "UnavailableError"]
+__all__ = [
+    "ConfigurationError",
+    "EvermintError",
+    "LoginRequiredError",
+    "RefusedError",
+    "Token",
+    "TokenSource",
+    "UnavailableError",
+]

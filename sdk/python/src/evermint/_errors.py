@@ -21,5 +21,21 @@ class RefusedError(EvermintError):
         return f"{self.args[0]} ({self.reason})"
 
 
+class LoginRequiredError(RefusedError):
+    """The user has no grant that works. After the user's login, the same source returns the token."""
+
+    def __init__(self, message: str, details: dict[str, str]) -> None:
+        super().__init__(message, "login-required")
+        self.args = (message, details)
+        self.connector = details.get("connector", "")
+        self.user = details.get("user", "")
+        self.grant = details.get("grant", "")
+        """`missing` if the user has not connected, `ended` if the issuer refuses the grant."""
+        self.connect_url = details.get("connect_url") or None
+        """The app's page where the user connects, if the connector names one."""
+        self.link_path = details.get("link_path", "")
+        """The path of the cluster's API at which the app creates a link with a POST."""
+
+
 class UnavailableError(EvermintError):
     """No replica gave a live token in time. The message has the problem of each one."""

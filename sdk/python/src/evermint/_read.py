@@ -11,7 +11,7 @@ from email.utils import parsedate_to_datetime
 import httpx
 
 from ._config import Login
-from ._errors import RefusedError, UnavailableError
+from ._errors import LoginRequiredError, RefusedError, UnavailableError
 from ._token import Cache, Entry, Token
 
 log = logging.getLogger("evermint")
@@ -112,6 +112,8 @@ class Read:
         is_final = answer.is_client_error and answer.status_code != 429
         if is_final or reason == "no-live-token":
             self._target.cache.withdraw(self._known)
+        if reason == "login-required":
+            raise LoginRequiredError(message, answer.json())
         if is_final:
             raise RefusedError(message, reason)
         if (delay := answer.headers.get("retry-after", "")).isdecimal():

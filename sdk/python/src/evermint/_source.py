@@ -10,6 +10,7 @@ import httpx
 
 from . import _config
 from ._config import File
+from ._errors import ConfigurationError
 from ._read import Read, Target
 from ._token import Cache, Token
 
@@ -26,8 +27,9 @@ class TokenSource:
     `EVERMINT_GATEWAY`. The source keeps no connection, so it needs no `close`.
 
     Args:
-        provider: The name of the provider.
+        provider: The name of the provider or connector.
         key: Its credential, if it has several.
+        user: The user of a connector, by your app's id. It never comes from a variable.
         gateways: The URLs of the replicas, as a list or separated by commas.
         client_id: The OAuth client. With `token` or `token_file`, it chooses among clients that accept this token.
         token, token_file: An identity token, the token of a sandbox, or that of an editor.
@@ -42,6 +44,7 @@ class TokenSource:
         provider: str,
         key: str | None = None,
         *,
+        user: str | None = None,
         gateways: str | Sequence[str] | None = None,
         workspace: str | None = None,
         client_id: str | None = None,
@@ -58,7 +61,9 @@ class TokenSource:
     ) -> None:
         login = _config.Login(client_id, client_secret, client_secret_file, token, token_file).or_environment()
         path = f"/v1/token/{_config.name('provider', provider)}"
-        query = {"workspace": workspace or _config.variable("WORKSPACE")}
+        if user == "":
+            raise ConfigurationError("the id of the user is empty")
+        query = {"workspace": workspace or _config.variable("WORKSPACE"), "user": user}
         if not login.has_secret():
             query["client_id"] = login.client_id
         self._cache = Cache(max_age)
@@ -89,7 +94,7 @@ class TokenSource:
             refused: A value that an API has refused. If it is the cached one, a replica is asked for a newer one.
 
         Raises:
-            RefusedError, UnavailableError, ConfigurationError
+            RefusedError (LoginRequiredError if the user has to log in), UnavailableError, ConfigurationError
         """
         began, read = time.monotonic(), Read(self._target, self._timeout)
         if token := self._usable(refused, began, self._lock.locked()):
