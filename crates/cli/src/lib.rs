@@ -11,6 +11,7 @@ pub mod audit;
 pub mod client;
 pub mod cluster;
 pub mod common;
+pub mod connector;
 pub mod doctor;
 pub mod helpers;
 pub mod inference;

@@ -11,7 +11,7 @@ pub use evermint_cli::common::context::ClientContext;
 use evermint_cli::common::gateways::ClientArgs;
 use evermint_cli::refresh::explain;
 use evermint_cli::{
-    agent, apply, audit, client, helpers, inference, integrate, keys, provider, sandbox,
+    agent, apply, audit, client, connector, helpers, inference, integrate, keys, provider, sandbox,
 };
 use evermint_dev as dev;
 use evermint_process::exit;
@@ -53,6 +53,9 @@ enum TopCommand {
     /// Register providers, and configure how their credentials are refreshed.
     #[command(subcommand, after_help = provider::EXAMPLES)]
     Provider(Box<provider::ProviderCommand>),
+    /// Let the users of your app connect their own accounts by a link.
+    #[command(subcommand, after_help = connector::EXAMPLES)]
+    Connector(Box<connector::ConnectorCommand>),
     /// Choose the model and the credential for a sandbox's model calls.
     #[command(subcommand)]
     Inference(inference::InferenceCommand),
@@ -187,6 +190,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         TopCommand::Serve(args) => return Box::pin(serve::run(*args)).await,
         TopCommand::Dev(args) => return Box::pin(dev::run(args)).await,
         TopCommand::Provider(command) => return Box::pin(command.run(&context()?)).await,
+        TopCommand::Connector(command) => return Box::pin(command.run(&context()?)).await,
         TopCommand::Inference(command) => command.run(&context()?).await?,
         TopCommand::Sandbox(command) => command.run(&context()?).await?,
         TopCommand::Client(command) => command.run(&context()?).await?,

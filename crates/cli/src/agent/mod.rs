@@ -20,6 +20,7 @@ use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_process::logs::{LogFormat, log_to_stderr};
 use evermint_process::otlp::{EXPORT, start_export};
+use evermint_process::stdio::note;
 use evermint_process::stop::Stop;
 use evermint_process::{memory, proxies};
 use futures::future::OptionFuture;
@@ -57,6 +58,7 @@ COMMAND does not inherit the variables of your login.
 Examples:
   evermint agent run --provider my-vertex -- python3 agent.py
   evermint agent run --provider my-crm --access read-only --call-log calls.jsonl -- ./report
+  evermint agent run --provider calendar --user u-1042 -- python3 agent.py
   evermint agent run --sandbox agent-1 -- python3 agent.py
   evermint agent run --sandbox agent-1 --metadata google -- gcloud storage ls";
 
@@ -333,6 +335,9 @@ impl AgentRunArgs {
             status = signals.ended() => return Ok(code(status)),
         };
         ready.map_err(explained)?;
+        for login in agent.logins_required() {
+            note(&format!("warning: {login}"));
+        }
         let variables = agent.environment().map_err(explained)?;
         let mut removed = agent.replaced_variables();
         removed.extend(login::variables(client));

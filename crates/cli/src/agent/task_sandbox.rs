@@ -10,6 +10,7 @@ use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
 use crate::common::gateways::ClientArgs;
+use crate::common::value::user_id;
 use crate::sandbox::attach::{self, AttachmentArgs};
 use crate::sandbox::register;
 
@@ -26,6 +27,9 @@ pub(super) struct TaskSandboxArgs {
         value_name = "NAME"
     )]
     provider: Vec<String>,
+    /// The user whose tokens that sandbox gets from connectors, which are attached with --provider.
+    #[arg(long, value_parser = user_id, value_name = "ID")]
+    user: Option<String>,
     /// The time after which that sandbox ends in any case, also if this process is killed; 24h if not given.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time>,
@@ -37,6 +41,7 @@ pub(super) struct TaskSandboxArgs {
 pub(super) struct TaskSandbox {
     pub(super) name: String,
     client: ClientContext,
+    user: String,
     ttl_ms: u64,
     attachments: Vec<v1::Attachment>,
 }
@@ -45,6 +50,11 @@ impl TaskSandboxArgs {
     /// Checks the options, and changes nothing. `None` if they ask for no sandbox.
     pub(super) fn plan(&self, client: &ClientArgs) -> Result<Option<TaskSandbox>> {
         if self.provider.is_empty() {
+            if self.user.is_some() {
+                return Err(usage(
+                    "--user needs --provider; an existing sandbox has the user of `evermint sandbox create`",
+                ));
+            }
             if self.ttl.is_some() || self.terms.message("")? != v1::Attachment::default() {
                 return Err(usage(
                     "--ttl, --narrow, --variable, --access, --allow and --deny need --provider; `evermint sandbox attach` changes an existing sandbox",
@@ -61,6 +71,7 @@ impl TaskSandboxArgs {
         Ok(Some(TaskSandbox {
             name: format!("run-{:012x}", RandomState::new().hash_one(0) >> 16),
             client: ClientContext::new(client)?,
+            user: self.user.clone().unwrap_or_default(),
             ttl_ms: self.ttl.map_or(TTL_MS, |ttl| ttl.as_millis()),
             attachments: attachments.collect(),
         }))
@@ -74,6 +85,7 @@ impl TaskSandbox {
             workspace: self.client.workspace.clone(),
             name: self.name.clone(),
             ttl_ms: Some(self.ttl_ms),
+            user: self.user.clone(),
             ..Default::default()
         };
         register(&self.client, request).await.map(drop)

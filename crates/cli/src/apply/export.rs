@@ -33,6 +33,15 @@ pub(super) async fn list(
     workspace: Option<&str>,
     client: &ClientContext,
 ) -> Result<Vec<v1::ExportedResource>> {
+    read(workspace, client, |_| ()).await
+}
+
+/// Calls `on_omitted` for each object that a file cannot declare.
+async fn read(
+    workspace: Option<&str>,
+    client: &ClientContext,
+    on_omitted: fn(&str),
+) -> Result<Vec<v1::ExportedResource>> {
     let request = |page_token| v1::ExportResourcesRequest {
         workspace: workspace.unwrap_or_default().to_owned(),
         all_workspaces: workspace.is_none(),
@@ -40,6 +49,7 @@ pub(super) async fn list(
         page_token,
     };
     all_pages(client, request, |page| {
+        page.omitted.iter().for_each(|object| on_omitted(object));
         (page.resources, page.next_page_token)
     })
     .await
@@ -50,7 +60,12 @@ pub async fn export(args: ListArgs, client: &ClientContext) -> Result<()> {
     let workspace = (!args.all_workspaces).then_some(client.workspace.as_str());
     let mut documents = BTreeMap::from([(String::new(), Document::default())]);
     let mut variables = Variables::default();
-    for exported in list(workspace, client).await? {
+    let warn = |object: &str| {
+        stdio::note(&format!(
+            "warning: {object} is left out, because files cannot declare it"
+        ));
+    };
+    for exported in read(workspace, client, warn).await? {
         // The file of one workspace can be applied to any other.
         let workspace = if args.all_workspaces {
             exported.workspace

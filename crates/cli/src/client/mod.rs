@@ -25,6 +25,8 @@ Examples:
   evermint client create ci --provider crm --expires 90d
       Prints client_id and client_secret, once.
   curl -u CLIENT_ID:CLIENT_SECRET https://GATEWAY/v1/token/crm
+  evermint client create app --connector calendar
+      For an app whose users connect their own accounts.
   evermint client rotate ci --keep-old 1h
   evermint client create agents --provider crm --issuer https://kubernetes.default.svc \\
       --audience evermint --claim 'sub=system:serviceaccount:agents:*'
@@ -54,11 +56,15 @@ pub struct ClientCreateArgs {
     /// Name within the workspace.
     name: String,
     /// A provider whose tokens the client may read, or one of its credentials (repeatable).
-    #[arg(long, required_unless_present = "label", value_name = "NAME[/KEY]")]
+    #[arg(long, required_unless_present_any = ["label", "connector"], value_name = "NAME[/KEY]")]
     provider: Vec<String>,
     /// The client may read every provider with all of these labels, also future ones (repeatable).
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
+    /// The client of an app: it makes and confirms links of this connector, lists and deletes its connections, and reads
+    /// its users' tokens. It can do nothing else.
+    #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow"], value_name = "NAME")]
+    connector: Option<String>,
     /// The only credential of the provider that the client may read.
     #[arg(long, value_name = "KEY")]
     key: Option<String>,
@@ -223,7 +229,7 @@ async fn create(args: ClientCreateArgs, client: &ClientContext) -> Result<()> {
         lifetime_ms: args.expires.map_or(0, Time::as_millis),
         name: args.name.clone(),
         narrowings,
-        connector: String::new(),
+        connector: args.connector.unwrap_or_default(),
     };
     let answer = client.gateways.write(request).await?;
     if !narrow.is_empty() && answer.client.iter().any(|c| c.narrowings.is_empty()) {

@@ -25,7 +25,10 @@ pub(crate) fn row(c: &v1::Client, page: &Page) -> Row {
 fn readable(client: &v1::Client, separator: &str) -> Cell {
     let labels = crate::common::labels::shown(&client.labels);
     let labelled = (!labels.is_empty()).then(|| format!("providers with {labels}"));
-    let all: Vec<_> = client.credentials.iter().cloned().chain(labelled).collect();
+    let connector = &client.connector;
+    let users = (!connector.is_empty()).then(|| format!("users of connector {connector}"));
+    let named = client.credentials.iter().cloned();
+    let all: Vec<_> = named.chain(labelled).chain(users).collect();
     text_cell(&all.join(separator))
 }
 

@@ -504,6 +504,10 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
         }
         (_, "ticket-outstanding") => AFTER_THE_MINT,
         (_, "login-failed") => "run the command again, and log in",
+        (_, "link-invalid" | "wrong-user") => "create a new link, and log in with it",
+        (_, "no-public-url") => {
+            "set login.public_url on each replica to the HTTPS address at which browsers reach the cluster"
+        }
         (_, "no-refresh") => "`evermint provider refresh configure` adds a refresh to a credential",
         (_, "stopped") => {
             "`evermint provider refresh status` says what has to be corrected; reconfigure it then"

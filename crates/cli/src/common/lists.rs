@@ -6,6 +6,7 @@ use evermint_report::page::Page;
 use crate::audit::view as audit;
 use crate::client::view as client;
 use crate::common::out::Render;
+use crate::connector::view as connector;
 use crate::inference::view as route;
 use crate::profile::view as profile;
 use crate::provider::view as provider;
@@ -26,6 +27,12 @@ macro_rules! show_object {
 
 show_object! {
     GetProviderResponse: provider,
+    CreateConnectorResponse: connector,
+    GetConnectorResponse: connector,
+    UpdateConnectorResponse: connector,
+    GetConnectionResponse: connection,
+    ConfirmLinkResponse: connection,
+    RotateConnectionResponse: connection,
     GetProfileResponse: profile,
     GetRouteResponse: route,
     SetRouteResponse: route,
@@ -51,6 +58,9 @@ show_list! {
     ListAuditResponse: records, audit::row, "no audit records match";
     ListClientsResponse: clients, client::row,
         "no clients; create one with `evermint client create NAME --provider PROVIDER`";
+    ListConnectionsResponse: connections, connector::connection_row, "no connections match";
+    ListConnectorsResponse: connectors, connector::row,
+        "no connectors; create one with `evermint connector create NAME --type TYPE`";
     ListProfilesResponse: profiles, profile::row, "no profiles";
     ListProvidersResponse: providers, provider::row,
         "no providers; create one with `evermint provider create NAME --type TYPE`";

@@ -272,6 +272,14 @@ pub fn end(text: &str) -> Result<(String, u64)> {
     }
 }
 
+/// Parses the id of a user. In a request, an empty one would mean no user.
+pub fn user_id(text: &str) -> Result<String> {
+    match text.is_empty() {
+        true => bail!("expected the app's id of a user, such as an email address"),
+        false => Ok(text.to_owned()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::io::Write;

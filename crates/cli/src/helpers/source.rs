@@ -11,6 +11,7 @@ use jiff::Timestamp;
 
 use super::program;
 use crate::common::gateways::{ClientArgs, absolute};
+use crate::common::value::user_id;
 use crate::helpers::tokens::{FetchedToken, TokenLogin, TokenReader, secret_file};
 
 /// The variable that may contain the client's secret. It is not an option: `ps` shows options.
@@ -28,6 +29,9 @@ pub struct CredentialSource {
     /// Key of the credential. Needed only if the provider has several.
     #[arg(long, value_name = "KEY")]
     pub(super) credential_key: Option<String>,
+    /// The user whose token is read, if the provider is a connector.
+    #[arg(long, value_parser = user_id, value_name = "ID")]
+    pub(super) user: Option<String>,
     /// Id of the client that reads the token. Its secret is in the variable EVERMINT_CLIENT_SECRET or in
     /// --client-secret-file. Without a client, the operator's login is used.
     #[arg(long, env = "EVERMINT_CLIENT_ID", value_name = "ID")]
@@ -59,7 +63,8 @@ impl CredentialSource {
             },
         };
         let credential = (self.provider.as_str(), self.credential_key.as_deref());
-        TokenReader::new(client, credential, login)
+        let reader = TokenReader::new(client, credential, login)?;
+        Ok(reader.of_user(self.user.as_deref()))
     }
 
     pub(super) fn secret(&self) -> Result<Secret> {
@@ -90,6 +95,9 @@ impl CredentialSource {
         let mut option = |name: &str, value: String| words.extend([name.to_owned(), value]);
         if let Some(key) = &self.credential_key {
             option("--credential-key", key.clone());
+        }
+        if let Some(user) = &self.user {
+            option("--user", user.clone());
         }
         if let Some(id) = &self.client_id {
             option("--client-id", id.clone());

@@ -96,6 +96,8 @@ pub struct TokenReadError {
     /// `None` if the replica did not answer.
     status: Option<StatusCode>,
     problem: String,
+    /// The stable reason of a refusal; empty without one.
+    reason: String,
     /// Whether the file with the bearer token could not be used, so that no replica was asked.
     is_token_file: bool,
 }
@@ -154,6 +156,9 @@ impl TokenReadError {
 
     fn advice(&self) -> &'static str {
         match self.status {
+            Some(StatusCode::CONFLICT) if self.reason == "login-required" => {
+                "let the user log in: `evermint connector link CONNECTOR --user ID`"
+            }
             Some(StatusCode::UNAUTHORIZED) => {
                 "check the client's id and secret: EVERMINT_CLIENT_ID, and EVERMINT_CLIENT_SECRET or --client-secret-file"
             }
@@ -264,6 +269,16 @@ impl TokenReader {
         answer
     }
 
+    /// Reads the token of this user of a connector.
+    pub fn of_user(mut self, user: Option<&str>) -> Self {
+        if let Some(user) = user {
+            for url in &mut self.urls {
+                url.query_pairs_mut().append_pair("user", user);
+            }
+        }
+        self
+    }
+
     /// Ends each [`read`](Self::read) after this time, instead of after --deadline.
     pub fn within(self, deadline: Duration) -> Self {
         Self { deadline, ..self }
@@ -291,6 +306,7 @@ impl TokenReader {
             replica: replica.clone(),
             status,
             problem,
+            reason: String::new(),
             is_token_file: false,
         };
         if !wait.is_zero() {
@@ -321,7 +337,11 @@ impl TokenReader {
         let tag = response.headers().get(ETAG).cloned();
         let body = Secret::new(body(response).await.map_err(lost)?);
         if !status.is_success() {
-            return Err(miss(Some(status), refusal(status, body.expose())));
+            let (reason, problem) = refusal(status, body.expose());
+            return Err(TokenReadError {
+                reason,
+                ..miss(Some(status), problem)
+            });
         }
         // The position of an error is shown, not the text: it contains the token.
         let answer = serde_json::from_slice::<TokenJson>(body.expose()).map_err(|error| {
@@ -385,19 +405,20 @@ async fn body(mut response: Response) -> Result<Vec<u8>, reqwest::Error> {
     Ok(body)
 }
 
-/// The description in a replica's error response.
-fn refusal(status: StatusCode, body: &[u8]) -> String {
+/// The reason and the description in a replica's error response.
+fn refusal(status: StatusCode, body: &[u8]) -> (String, String) {
     #[derive(Deserialize)]
     struct Refusal {
         error: Option<String>,
         error_description: Option<String>,
     }
     let told = serde_json::from_slice::<Refusal>(body).ok();
-    let told = told.and_then(|r| r.error_description.or(r.error));
-    match told {
+    let reason = told.as_ref().and_then(|r| r.error.clone());
+    let problem = match told.and_then(|r| r.error_description.or(r.error)) {
         Some(text) => text.chars().filter(|c| !c.is_control()).collect(),
         None => status.to_string(),
-    }
+    };
+    (reason.unwrap_or_default(), problem)
 }
 
 /// The innermost cause of an error: the outer ones repeat the address.

@@ -23,7 +23,7 @@ use tonic::Code;
 use crate::client::claim;
 use crate::common::context::ClientContext;
 use crate::common::gateways::explain;
-use crate::common::value::unique;
+use crate::common::value::{unique, user_id};
 use crate::common::{DeleteArgs, GetArgs, ListArgs, PAGE, ReadArgs, all_pages, delete_all};
 use crate::inference;
 use crate::sandbox::bundle::Bundle;
@@ -74,9 +74,12 @@ pub enum SandboxCommand {
 pub struct SandboxCreateArgs {
     /// Name within the workspace.
     name: String,
-    /// A provider to attach (repeatable).
+    /// A provider to attach, or with --user a connector (repeatable).
     #[arg(long, value_name = "NAME")]
     provider: Vec<String>,
+    /// The user whose tokens the sandbox gets from connectors. It cannot be changed.
+    #[arg(long, value_parser = user_id, value_name = "ID")]
+    user: Option<String>,
     /// End the sandbox after this time, with its narrowed tokens.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time>,
@@ -180,23 +183,29 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
             require_workspace: args.require_workspace,
         }),
         ttl_ms: args.ttl.map(Time::as_millis),
-        user: String::new(),
+        user: args.user.unwrap_or_default(),
     };
     client.out.report(&done, &register(client, request).await?)
 }
 
-/// Creates a sandbox. One that the gateway gave no end, although the request has one, is deleted again.
+/// Creates a sandbox. One that lacks the end or the user of the request is deleted again.
 pub(crate) async fn register(
     client: &ClientContext,
     request: v1::CreateSandboxRequest,
 ) -> Result<v1::CreateSandboxResponse> {
     let (workspace, name) = (request.workspace.clone(), request.name.clone());
-    let has_ttl = request.ttl_ms.is_some();
+    let (has_ttl, user) = (request.ttl_ms.is_some(), request.user.clone());
     let answer = client.gateways.write(request).await?;
-    if has_ttl && answer.sandbox.iter().any(|s| s.expires_at_ms.is_none()) {
+    let ignored = answer.sandbox.as_ref().and_then(|sandbox| {
+        let lacks_end = has_ttl && sandbox.expires_at_ms.is_none();
+        let of_user = (sandbox.user != user).then_some("--user");
+        of_user.or(lacks_end.then_some("--ttl"))
+    });
+    if let Some(option) = ignored {
         let request = v1::DeleteSandboxRequest { workspace, name };
         client.gateways.write(request).await?;
-        let problem = "this gateway does not know --ttl, so the sandbox was deleted again";
+        let problem =
+            format!("this gateway does not know {option}, so the sandbox was deleted again");
         return Err(advised(problem, "upgrade the cluster"));
     }
     Ok(answer)
@@ -300,9 +309,7 @@ async fn register_first(name: &str, client: &ClientContext) -> Result<bool> {
         workspace: client.workspace.clone(),
         name: name.to_owned(),
         providers: providers.clone(),
-        identity: None,
-        ttl_ms: None,
-        user: String::new(),
+        ..Default::default()
     };
     client.gateways.write(request).await?;
     note(&format!(

@@ -28,6 +28,9 @@ impl Render for v1::Sandbox {
             ("version", self.version.into()),
             ("created", absolute(self.created_at_ms).into()),
         ];
+        if !self.user.is_empty() {
+            fields.insert(3, ("user", self.user.as_str().into()));
+        }
         let identity = self.identity.as_ref().map(identity);
         fields.extend(identity.map(|login| ("logs in by", login.into())));
         let end = self.expires_at_ms.map(absolute);

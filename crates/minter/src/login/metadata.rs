@@ -47,6 +47,9 @@ pub struct IssuerMetadata {
     /// The endpoint for new clients.
     #[serde(default, deserialize_with = "or_default")]
     pub registration_endpoint: String,
+    /// The endpoint for revocations.
+    #[serde(default, deserialize_with = "or_default")]
+    pub revocation_endpoint: String,
     /// Whether the URL of a client's metadata document can be its id.
     #[serde(default, deserialize_with = "or_default")]
     pub client_id_metadata_document_supported: bool,

@@ -13,6 +13,7 @@ Examples:
   evermint provider login graph --type microsoft-graph --config AZURE_TENANT_ID=contoso.example \\
       --config AZURE_CLIENT_ID=0oa1
   evermint provider login graph              # again, after the grant has ended
+  evermint provider login graph --hosted     # with the HTTPS redirect URI of the cluster
   evermint provider login graph --device     # with a code, on another device
   evermint provider login crm --type generic-oauth2 --credential-key CRM_TOKEN --config client_id=0oa2 \\
       --authorization-endpoint https://idp.example/auth --token-url https://idp.example/token \\
@@ -24,7 +25,7 @@ The provider remembers the options of its login. The cluster exchanges the code 
 the tokens are never on this computer. With --device or --identity-provider, they pass through this
 program, which shows them to nobody.";
 
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default)]
 pub struct LoginArgs {
     /// The provider's name. With --type, the provider is created.
     pub(super) name: String,
@@ -77,6 +78,10 @@ pub struct LoginArgs {
     /// Log in with a redirect, although the first login used --device.
     #[arg(long)]
     pub(super) browser: bool,
+    /// Use the cluster's HTTPS redirect URI (login.public_url). This is the default for a service that accepts no
+    /// other, and after a login with it.
+    #[arg(long, conflicts_with_all = ["device", "redirect_uri", "identity_provider", "strategy"])]
+    pub(super) hosted: bool,
     /// Print the address of the login page, and do not open a browser.
     #[arg(long)]
     pub(super) no_browser: bool,

@@ -22,7 +22,26 @@ const REQUEST_TIME: Duration = Duration::from_secs(10);
 /// The pause after a connection could not be accepted.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-type Redirected = Result<LoginGrant, LoginError>;
+type Redirected<E> = Result<<E as Expected>::Outcome, LoginError>;
+
+/// A login that waits for its redirect.
+pub(super) trait Expected: Send + Sync + 'static {
+    type Outcome: Send;
+
+    /// Fails with [`LoginError::Foreign`] if the URL does not belong to this login.
+    fn redirected(&self, url: &Url) -> Result<Self::Outcome, LoginError>;
+}
+
+impl Expected for BrowserLogin {
+    type Outcome = LoginGrant;
+
+    fn redirected(&self, url: &Url) -> Result<LoginGrant, LoginError> {
+        Ok(LoginGrant {
+            material: self.material(url)?,
+            connection: self.connection(url),
+        })
+    }
+}
 
 /// A redirect URI, with its open port if it is on this computer.
 pub(super) struct Redirect {
@@ -37,7 +56,7 @@ impl Redirect {
             return RedirectUri::usual(rules).ok_or_else(|| {
                 advised(
                     "this service accepts only https redirect URIs",
-                    "register the URL of any page of yours there and add --redirect-uri URL; after the login, paste the browser's address here",
+                    "set login.public_url on the replicas; or register the URL of any page of yours there and add --redirect-uri URL; after the login, paste the browser's address here",
                 )
             });
         };
@@ -48,11 +67,16 @@ impl Redirect {
         Ok(uri)
     }
 
+    /// A URI at which another program receives the redirect.
+    pub(super) fn remote(uri: RedirectUri) -> Self {
+        let listener = None;
+        Self { uri, listener }
+    }
+
     /// Opens the port of a URI on this computer; a free one if it has none.
     pub(super) async fn open(uri: RedirectUri) -> Result<Self> {
         if !uri.is_local() {
-            let listener = None;
-            return Ok(Self { uri, listener });
+            return Ok(Self::remote(uri));
         }
         let port = uri.url().port().unwrap_or(0);
         let host = match uri.url().host_str().unwrap_or_default() {
@@ -84,12 +108,12 @@ impl Redirect {
     }
 
     /// Shows the login page, and waits for the redirect.
-    pub(super) async fn receive(
+    pub(super) async fn receive<E: Expected>(
         self,
-        login: BrowserLogin,
+        login: E,
         page: &Url,
         opens_browser: bool,
-    ) -> Result<LoginGrant> {
+    ) -> Result<E::Outcome> {
         let can_paste = self.listener.is_none() || std::io::stdin().is_terminal();
         note(&format!("log in at {page}"));
         if opens_browser {
@@ -106,7 +130,7 @@ impl Redirect {
             });
             // The runtime would wait for a blocking task before the program ends.
             let (login, found) = (Arc::clone(&login), found.clone());
-            std::thread::spawn(move || read_pasted(&login, &found));
+            std::thread::spawn(move || read_pasted(&*login, &found));
         }
         match self.listener {
             Some(listener) => drop(tokio::spawn(listen(listener, login, self.uri, found))),
@@ -135,19 +159,12 @@ fn open(page: &Url) {
     let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
 }
 
-fn grant(login: &BrowserLogin, redirected: &Url) -> Redirected {
-    Ok(LoginGrant {
-        material: login.material(redirected)?,
-        connection: login.connection(redirected),
-    })
-}
-
 /// Receives the browser when the issuer sends it back. Browsers open several connections, and some stay silent.
-async fn listen(
+async fn listen<E: Expected>(
     listener: TcpListener,
-    login: Arc<BrowserLogin>,
+    login: Arc<E>,
     base: RedirectUri,
-    found: mpsc::Sender<Redirected>,
+    found: mpsc::Sender<Redirected<E>>,
 ) {
     loop {
         let Ok((stream, _)) = listener.accept().await else {
@@ -156,7 +173,7 @@ async fn listen(
         };
         let (login, base, found) = (Arc::clone(&login), base.url().clone(), found.clone());
         tokio::spawn(async move {
-            let serving = answer(stream, &login, &base);
+            let serving = answer(stream, &*login, &base);
             if let Ok(Some(result)) = tokio::time::timeout(REQUEST_TIME, serving).await {
                 let _ = found.send(result).await;
             }
@@ -165,7 +182,11 @@ async fn listen(
 }
 
 /// Answers one request. `None` if it has nothing to do with this login.
-async fn answer(mut stream: TcpStream, login: &BrowserLogin, base: &Url) -> Option<Redirected> {
+async fn answer<E: Expected>(
+    mut stream: TcpStream,
+    login: &E,
+    base: &Url,
+) -> Option<Redirected<E>> {
     let mut head = Vec::new();
     while !head.windows(4).any(|w| w == b"\r\n\r\n") {
         if head.len() > REQUEST_MAX || stream.read_buf(&mut head).await.ok()? == 0 {
@@ -175,7 +196,7 @@ async fn answer(mut stream: TcpStream, login: &BrowserLogin, base: &Url) -> Opti
     let head = String::from_utf8_lossy(&head);
     let target = head.strip_prefix("GET ")?.split(' ').next()?;
     let url = base.join(target).ok()?;
-    let result = match grant(login, &url) {
+    let result = match login.redirected(&url) {
         _ if url.path() != base.path() => None,
         Err(LoginError::Foreign) => None,
         result => Some(result),
@@ -196,12 +217,12 @@ async fn answer(mut stream: TcpStream, login: &BrowserLogin, base: &Url) -> Opti
 }
 
 /// Reads the address to which the browser was redirected from standard input.
-fn read_pasted(login: &BrowserLogin, found: &mpsc::Sender<Redirected>) {
+fn read_pasted<E: Expected>(login: &E, found: &mpsc::Sender<Redirected<E>>) {
     for line in std::io::stdin().lines().map_while(std::io::Result::ok) {
         let Ok(url) = line.trim().parse::<Url>() else {
             continue;
         };
-        match grant(login, &url) {
+        match login.redirected(&url) {
             Err(error @ LoginError::Foreign) => note(&error.to_string()),
             result => return drop(found.blocking_send(result)),
         }

@@ -127,6 +127,10 @@ fn scopes(args: &LoginArgs, found: &Discovered, old: &[String]) -> Vec<String> {
 fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
     draft.set(setting::SERVER, server.as_str());
     draft.set(setting::ISSUER, &found.issuer.issuer);
+    match found.issuer.authorization_response_iss_parameter_supported {
+        true => draft.set(setting::RESPONSE_ISS, "required"),
+        false => draft.forgotten.push(setting::RESPONSE_ISS),
+    }
     draft.token_url = Some(found.issuer.token_endpoint.clone());
     let mut material = draft.spec.material.iter();
     if material.any(|m| m.name == RESOURCE && (m.required || found.has_resource_metadata)) {
@@ -258,7 +262,10 @@ impl Client<'_> {
         if !self.is_same || is_anew || !is_covered || self.is_on_device {
             return None;
         }
-        let redirect = Redirect::open(uri.parse().ok()?).await.ok()?;
+        let redirect = match draft.is_hosted {
+            true => Redirect::remote(uri.parse().ok()?),
+            false => Redirect::open(uri.parse().ok()?).await.ok()?,
+        };
         note("if the login page does not know the client, repeat the command with --discover");
         Some(redirect)
     }
@@ -309,6 +316,9 @@ impl Client<'_> {
     async fn open_redirect(&self, draft: &Draft, was_dynamic: bool) -> Result<Redirect> {
         let rules = &draft.spec.login;
         let wanted = Redirect::select(draft.setting(setting::REDIRECT_URI), rules)?;
+        if draft.is_hosted {
+            return Ok(Redirect::remote(wanted));
+        }
         match Redirect::open(wanted).await {
             // Nobody has asked for the port of the last registration.
             Err(_) if was_dynamic && self.args.redirect_uri.is_none() => {

@@ -27,6 +27,8 @@ pub(super) mod setting {
     pub const SERVER: &str = "discovery_url";
     /// The issuer to which the client belongs.
     pub const ISSUER: &str = "authorization_issuer";
+    /// `required` if each redirect of that issuer has `iss`.
+    pub const RESPONSE_ISS: &str = "authorization_response_iss";
     /// How the client was registered there.
     pub const REGISTRATION: &str = "client_registration";
     pub const IDENTITY_PROVIDER: &str = "identity_provider";
@@ -49,6 +51,8 @@ pub(super) struct Draft {
     pub token_url: Option<String>,
     /// Whether the stored client, with its secrets, gives way to another one.
     pub has_new_client: bool,
+    /// Whether the cluster receives the redirect.
+    pub is_hosted: bool,
 }
 
 impl Draft {
@@ -106,6 +110,7 @@ impl Draft {
             forgotten: Vec::new(),
             token_url: args.token_url.clone(),
             has_new_client: false,
+            is_hosted: false,
         };
         draft.refuse_unused_values()?;
         draft.remember(args);
@@ -126,6 +131,7 @@ impl Draft {
         let is_material = |name: &str| material.iter().any(|m| m.is_called(name));
         let is_setting = |name: &str| {
             [setting::PAGE, setting::DEVICE_PAGE, setting::SCOPES].contains(&name)
+                || [setting::ISSUER, setting::RESPONSE_ISS].contains(&name)
                 || profile.config.iter().any(|key| key.is_called(name))
         };
         let is_secret = |name: &str| {
@@ -177,7 +183,12 @@ impl Draft {
             self.forgotten.push(setting::IDENTITY_PROVIDER);
         }
         if args.token_url.is_some() || args.authorization_endpoint.is_some() {
-            let discovered = [setting::SERVER, setting::ISSUER, setting::REGISTRATION];
+            let discovered = [
+                setting::SERVER,
+                setting::ISSUER,
+                setting::RESPONSE_ISS,
+                setting::REGISTRATION,
+            ];
             self.forgotten.extend(discovered);
         }
     }
@@ -215,6 +226,12 @@ impl Draft {
         self.config.insert(name.to_owned(), value.into());
     }
 
+    /// Lets the cluster receive the redirect, at this URI.
+    pub(super) fn host(&mut self, redirect_uri: String) {
+        self.set(setting::REDIRECT_URI, redirect_uri);
+        self.is_hosted = true;
+    }
+
     pub(super) fn is_material(&self, name: &str) -> bool {
         self.spec.material.iter().any(|m| m.is_called(name))
     }
@@ -236,6 +253,25 @@ impl Draft {
             None => return,
         };
         values.insert(name.to_owned(), value.to_owned());
+    }
+
+    /// The stored settings that have to be deleted.
+    pub(super) fn stale_settings(&self) -> Vec<String> {
+        let is_stale =
+            |name: &&&str| self.stored(name).is_some() && !self.config.contains_key(**name);
+        let stale = self.forgotten.iter().filter(is_stale);
+        stale.map(|name| (*name).to_owned()).collect()
+    }
+
+    /// The credential, the strategy and the token endpoint.
+    pub(super) fn refresh(&self) -> v1::ConfigureRefreshRequest {
+        let key = self.key.as_ref().map(ToString::to_string);
+        v1::ConfigureRefreshRequest {
+            credential_key: key.unwrap_or_default(),
+            strategy: self.spec.strategy.to_string(),
+            token_url: self.token_url.clone().unwrap_or_default(),
+            ..Default::default()
+        }
     }
 
     /// Whether the provider exists and gets another token endpoint.

@@ -26,16 +26,7 @@ pub(super) async fn hand_over(
 ) -> Result<ExitCode> {
     let days = draft.spec.login_lifetime_days.map(u64::from);
     let end = days.map(|days| (REFRESH_TOKEN.to_owned(), wall_ms() + days * DAY_MS));
-    let mut refresh = v1::ConfigureRefreshRequest {
-        credential_key: draft
-            .key
-            .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
-        strategy: draft.spec.strategy.to_string(),
-        token_url: draft.token_url.clone().unwrap_or_default(),
-        ..Default::default()
-    };
+    let mut refresh = draft.refresh();
     // The scopes of a user's login belong to its grant.
     if draft.spec.strategy != Strategy::OAuth2RefreshToken {
         refresh.scopes = draft.scopes();
@@ -44,9 +35,10 @@ pub(super) async fn hand_over(
         let ends = end.iter().cloned().collect();
         replacement(&mut draft, refresh.clone(), ends)
     });
+    let delete_config = draft.stale_settings();
     let (credentials, _) = provider::statics(draft.credentials, Vec::from_iter(end))?;
     let (workspace, name) = (client.workspace.clone(), name.to_owned());
-    let Some(known) = draft.known else {
+    if draft.known.is_none() {
         let request = v1::CreateProviderRequest {
             workspace,
             name,
@@ -57,11 +49,7 @@ pub(super) async fn hand_over(
             ..Default::default()
         };
         return provider::register(request, Some(WAIT), client).await;
-    };
-    let forgotten = draft.forgotten.iter().map(|name| (*name).to_owned());
-    let is_stale =
-        |name: &String| known.config.contains_key(name) && !draft.config.contains_key(name);
-    let delete_config = forgotten.filter(is_stale).collect();
+    }
     let update = v1::UpdateProviderRequest {
         workspace,
         name,

@@ -1,16 +1,19 @@
 //! `evermint provider login`: the terminal's side of a login. The protocols are in `evermint-minter`.
 
+mod app;
 mod args;
 mod browser;
 mod discover;
 mod draft;
 mod hand_over;
+mod hosted;
 mod identity_provider;
 mod prepare;
 
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow};
+pub use app::AppArgs;
 pub use args::{EXAMPLES, LoginArgs};
 use browser::Redirect;
 use discover::Discovery;
@@ -18,12 +21,13 @@ use draft::{Draft, setting};
 use evermint_core::profile::Profile;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
-use evermint_minter::{BrowserLogin, Config, HttpMinter, LoginError, LoginGrant, WebClient};
+use evermint_minter::{
+    BrowserLogin, HttpMinter, IssuerMetadata, LoginError, LoginGrant, WebClient,
+};
 use evermint_process::exit::{advised, usage};
-use evermint_process::proxies;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
-use prepare::Prepared;
+use prepare::{Prepared, here};
 use url::Url;
 
 use crate::common::context::ClientContext;
@@ -39,10 +43,13 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
         .clone()
         .or(stored.context("the stored discovery_url")?);
     refuse_unused_options(&args, &draft, server.is_some())?;
-    let wants_redirect = args.browser || args.redirect_uri.is_some();
+    let wants_redirect = args.browser || args.hosted || args.redirect_uri.is_some();
     let was_on_device = draft.stored(setting::FLOW).is_some()
         && !(wants_redirect || args.authorization_endpoint.is_some());
     let is_on_device = args.device || was_on_device;
+    if draft.spec.strategy == Strategy::OAuth2RefreshToken && !is_on_device {
+        hosted::select(&args, &mut draft, client).await?;
+    }
 
     let web = || WebClient::new(&here()?).context("cannot set up HTTPS");
     let mut discovery: Option<Discovery> = None;
@@ -52,6 +59,9 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
     }
     if discovery.is_none() && !args.scope.is_empty() {
         draft.set_scopes(&args.scope);
+    }
+    if draft.is_hosted {
+        return hosted::log_in(&args, draft, client).await;
     }
     let identity_provider = draft.setting(setting::IDENTITY_PROVIDER).map(str::to_owned);
     let user = async {
@@ -133,6 +143,7 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
             of_user,
         ),
         (!has_user && args.assume_pkce, "--assume-pkce", of_user),
+        (!has_user && args.hosted, "--hosted", of_user),
         (
             !has_user && !has_identity_provider && has_redirect,
             "a redirect",
@@ -143,18 +154,6 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
         Some((_, option, why)) => Err(usage(format!("{option} would have no effect {why}"))),
         None => Ok(()),
     }
-}
-
-/// The settings for requests from this computer. The operator chose the endpoints, and they may be in a private network.
-fn here() -> Result<Config> {
-    let everywhere = ["0.0.0.0/0", "::/0"].map(str::parse);
-    Ok(Config {
-        allow_networks: everywhere.into_iter().collect::<Result<_, _>>()?,
-        proxies: proxies::of_environment(),
-        // The retries of a login have their own bounds.
-        breaker_failures: u32::MAX,
-        ..Config::loopback()
-    })
 }
 
 /// Lets the user log in, and puts the grant into the draft.
@@ -224,6 +223,13 @@ async fn in_browser(
             Redirect::announce(uri).await?
         }
     };
+    let named = draft.setting(setting::ISSUER).map(|id| IssuerMetadata {
+        issuer: id.to_owned(),
+        authorization_response_iss_parameter_supported: draft.setting(setting::RESPONSE_ISS)
+            == Some("required"),
+        ..IssuerMetadata::default()
+    });
+    let issuer = issuer.or(named);
     let login = BrowserLogin::start(redirect.uri.to_string(), prepared.request)?.at(issuer);
     let page = login.url(&prepared.page, client_id).map_err(usage)?;
     redirect.receive(login, &page, !args.no_browser).await

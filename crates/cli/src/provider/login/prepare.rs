@@ -10,8 +10,9 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::profile::{RefreshSpec, TokenUrl};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
-use evermint_minter::LoginRequest;
+use evermint_minter::{Config, LoginRequest};
 use evermint_process::exit::{advised, usage};
+use evermint_process::proxies;
 use url::Url;
 
 use super::draft::{Draft, setting};
@@ -26,6 +27,18 @@ pub(super) struct Prepared {
     /// The login page, or the endpoint for another device.
     pub page: String,
     pub request: LoginRequest,
+}
+
+/// The settings for requests from this computer. The operator chose the endpoints, and they may be in a private network.
+pub(super) fn here() -> Result<Config> {
+    let everywhere = ["0.0.0.0/0", "::/0"].map(str::parse);
+    Ok(Config {
+        allow_networks: everywhere.into_iter().collect::<Result<_, _>>()?,
+        proxies: proxies::of_environment(),
+        // The retries of a login have their own bounds.
+        breaker_failures: u32::MAX,
+        ..Config::loopback()
+    })
 }
 
 /// The new material: the public items, and the secret ones.

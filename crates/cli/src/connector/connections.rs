@@ -1,0 +1,141 @@
+//! The commands about the grants of a connector's users.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use evermint_process::duration::Time;
+use evermint_process::exit::{NO_OUTCOME, success_if};
+use evermint_process::stdio::note;
+use evermint_proto::v1;
+use evermint_proto::v1::revocation::State;
+use evermint_proto::v1::rotate_credential_response::Outcome;
+
+use crate::common::context::ClientContext;
+use crate::common::value::user_id;
+use crate::common::view::{Deletion, Deletions};
+use crate::common::{GetArgs, PAGE, all_pages};
+use crate::refresh::mint_outcome::MintOutcome;
+use crate::refresh::revocation::{ended, has_failed};
+
+/// How long the gateway waits for a mint. It is shorter than the default of --deadline.
+const MINT_WAIT: Time = Time::secs(20);
+
+/// One user of a connector.
+#[derive(Args, Debug)]
+pub struct UserArgs {
+    /// The connector's name.
+    pub(super) connector: String,
+    /// Your app's own id of the user, such as an email address.
+    #[arg(long, value_parser = user_id, value_name = "ID")]
+    pub(super) user: String,
+}
+
+#[derive(Args, Debug)]
+pub struct ListArgs {
+    /// The connector's name.
+    connector: String,
+    /// Only users whose id starts with this text.
+    #[arg(long, value_name = "TEXT")]
+    user_prefix: Option<String>,
+    /// Only connections with a problem or a warning.
+    #[arg(long)]
+    problems: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct DisconnectArgs {
+    #[command(flatten)]
+    of: UserArgs,
+    /// Wait for the issuer's response, at most for this time (default 60s). The exit code is 1 if the grant was not
+    /// revoked, and 3 if the outcome is open.
+    #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "60s")]
+    wait: Option<Time>,
+}
+
+pub(super) async fn get(args: GetArgs, user: String, client: &ClientContext) -> Result<()> {
+    let request = v1::GetConnectionRequest {
+        workspace: client.workspace.clone(),
+        connector: args.name,
+        user,
+        consistent: args.read.consistent,
+    };
+    client.out.show(&client.gateways.read(request).await?)
+}
+
+pub(super) async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
+    let request = |page_token| v1::ListConnectionsRequest {
+        workspace: client.workspace.clone(),
+        connector: args.connector.clone(),
+        page_size: PAGE,
+        page_token,
+        user_prefix: args.user_prefix.clone().unwrap_or_default(),
+        problems: args.problems,
+    };
+    let server_time = std::cell::Cell::new(0);
+    let connections = all_pages(client, request, |page| {
+        server_time.set(page.server_time_ms);
+        (page.connections, page.next_page_token)
+    });
+    client.out.show(&v1::ListConnectionsResponse {
+        connections: connections.await?,
+        next_page_token: String::new(),
+        server_time_ms: server_time.get(),
+    })
+}
+
+pub(super) async fn rotate(args: UserArgs, client: &ClientContext) -> Result<ExitCode> {
+    let what = format!("the token of user {}", args.user);
+    let request = v1::RotateConnectionRequest {
+        workspace: client.workspace.clone(),
+        connector: args.connector,
+        user: args.user,
+        wait_ms: MINT_WAIT.as_millis(),
+    };
+    let answer = client.gateways.write(request).await?;
+    let outcome = match answer.outcome() {
+        Outcome::Minted => MintOutcome::Minted,
+        Outcome::Failed => MintOutcome::Failed,
+        Outcome::Due | Outcome::Unspecified => MintOutcome::Due,
+    };
+    client
+        .out
+        .report(&outcome.told(&what, MINT_WAIT), &answer)?;
+    Ok(outcome.code())
+}
+
+pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> Result<ExitCode> {
+    let UserArgs { connector, user } = args.of;
+    let request = v1::DeleteConnectionRequest {
+        workspace: client.workspace.clone(),
+        connector: connector.clone(),
+        user: user.clone(),
+    };
+    let answer = client.gateways.write(request).await?;
+    let revocations = match answer.deleted && answer.revoking {
+        true => ended(answer.position, args.wait.unwrap_or_default().get(), client).await?,
+        false => Vec::new(),
+    };
+    let cannot_revoke = answer.deleted && !answer.revoking;
+    let is_unrevoked = cannot_revoke || revocations.iter().any(has_failed);
+    let is_open = revocations.iter().any(|r| r.state() == State::Open);
+    client.out.show(&Deletions {
+        kind: "connection",
+        deletions: vec![Deletion {
+            name: user,
+            deleted: answer.deleted,
+            position: answer.position,
+            revocations,
+        }],
+    })?;
+    if cannot_revoke {
+        note(&format!(
+            "warning: connector {connector} has no revocation endpoint, so the grant stays at the issuer until the user removes it"
+        ));
+    }
+    Ok(match args.wait {
+        Some(_) if is_open && !is_unrevoked => ExitCode::from(NO_OUTCOME),
+        Some(_) => success_if(!is_unrevoked),
+        None => ExitCode::SUCCESS,
+    })
+}

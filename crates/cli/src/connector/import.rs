@@ -1,0 +1,132 @@
+//! `evermint connector import`
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+use clap::Args;
+use evermint_process::exit::usage;
+use evermint_proto::v1;
+use prost::Message as _;
+use serde::Deserialize;
+
+use crate::common::context::ClientContext;
+use crate::common::prompt::ProgressLine;
+use crate::common::value::moment;
+
+pub(super) const EXAMPLES: &str = r#"Each line of FILE is a JSON object; last_used_at and config are optional:
+  {"user": "u-1042", "refresh_token": "…", "last_used_at": "2026-07-16T00:00:00Z", "config": {"realm_id": "42"}}
+
+Stop the system that has refreshed these tokens first: many issuers end a grant whose refresh token
+is used twice. Users who have a connection are skipped, so the command may be repeated."#;
+
+/// The largest file, in bytes.
+const FILE_MAX: usize = 1 << 30;
+/// The limits of one request: grants, and bytes.
+const BATCH_MAX: usize = 500;
+const BATCH_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Args, Debug)]
+pub struct ImportArgs {
+    /// The connector's name.
+    connector: String,
+    /// The grants as JSON Lines; - for standard input.
+    file: PathBuf,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Line {
+    user: String,
+    refresh_token: String,
+    last_used_at: Option<String>,
+    #[serde(default)]
+    config: BTreeMap<String, String>,
+}
+
+pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<()> {
+    let bytes = match args.file.as_os_str() == "-" {
+        true => evermint_files::read_from(std::io::stdin().lock(), FILE_MAX),
+        false => evermint_files::read(&args.file, FILE_MAX),
+    };
+    let bytes =
+        bytes.with_context(|| format!("cannot read {}", evermint_files::shown(&args.file)))?;
+    let text = evermint_files::decode(&bytes).map_err(|problem| usage(problem.of(&args.file)))?;
+    let grants = parse(&text)?;
+    let (count, mut done) = (grants.len(), 0);
+    let mut total = v1::ImportConnectionsResponse::default();
+    let mut line = ProgressLine::default();
+    for grants in batches(grants) {
+        line.bar("users", done, count);
+        let stopped = format!("the import stopped after {done} of {count} users");
+        done += grants.len();
+        let request = v1::ImportConnectionsRequest {
+            workspace: client.workspace.clone(),
+            connector: args.connector.clone(),
+            grants,
+        };
+        let answer = client
+            .gateways
+            .write_again(request)
+            .await
+            .context(stopped)?;
+        total.imported += answer.imported;
+        total.skipped += answer.skipped;
+        total.position = answer.position;
+    }
+    drop(line);
+    let (imported, skipped) = (total.imported, total.skipped);
+    client.out.show_as(&total, |page| {
+        page.line(format!(
+            "{imported} imported, {skipped} skipped because they have a connection"
+        ));
+    })
+}
+
+/// Errors never quote a line, because it contains a secret.
+fn parse(text: &str) -> Result<Vec<v1::ImportedGrant>> {
+    let (mut grants, mut users) = (Vec::new(), BTreeSet::new());
+    for (number, text) in (1..)
+        .zip(text.lines())
+        .filter(|(_, t)| !t.trim().is_empty())
+    {
+        let wrong = |problem: &str| usage(format!("line {number} {problem}; nothing was imported"));
+        let line: Line = serde_json::from_str(text).map_err(|_| {
+            wrong("is not a JSON object with the texts user and refresh_token, and at most last_used_at and config")
+        })?;
+        if line.user.is_empty() || line.refresh_token.is_empty() {
+            return Err(wrong("has an empty user or refresh_token"));
+        }
+        if !users.insert(line.user.clone()) {
+            return Err(wrong("repeats the user of an earlier line"));
+        }
+        let last_used = line.last_used_at.as_deref().map(moment).transpose();
+        grants.push(v1::ImportedGrant {
+            user: line.user,
+            refresh_token: line.refresh_token,
+            last_used_at_ms: last_used
+                .map_err(|_| wrong("needs a last_used_at such as 2026-07-16T00:00:00Z"))?,
+            config: line.config,
+        });
+    }
+    match grants.is_empty() {
+        true => Err(usage("the file has no grants")),
+        false => Ok(grants),
+    }
+}
+
+fn batches(grants: Vec<v1::ImportedGrant>) -> Vec<Vec<v1::ImportedGrant>> {
+    let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+    for grant in grants {
+        let size = grant.encoded_len();
+        bytes += size;
+        match batches.last_mut() {
+            Some(last) if last.len() < BATCH_MAX && bytes <= BATCH_BYTES_MAX => last.push(grant),
+            Some(_) | None => {
+                bytes = size;
+                batches.push(vec![grant]);
+            }
+        }
+    }
+    batches
+}

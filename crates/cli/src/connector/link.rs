@@ -1,0 +1,106 @@
+//! `evermint connector link` and `confirm`: the two ends of a user's login.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use evermint_process::duration::Time;
+use evermint_process::exit::NO_OUTCOME;
+use evermint_process::stdio::note;
+use evermint_proto::v1;
+use evermint_report::page::absolute;
+use serde::Serialize;
+use url::Url;
+
+use super::connections::UserArgs;
+use crate::common::context::ClientContext;
+
+#[derive(Args, Debug)]
+pub struct LinkArgs {
+    #[command(flatten)]
+    of: UserArgs,
+    /// Where the browser goes after the login: one of the connector's addresses, with any query. Default: its only one.
+    /// If it has none, this becomes its first one.
+    #[arg(long, value_name = "URL")]
+    return_to: Option<String>,
+    /// How long the link can be opened, at most 1h.
+    #[arg(long, default_value = "10m", value_name = "TIME")]
+    ttl: Time,
+}
+
+#[derive(Args, Debug)]
+pub struct ConfirmArgs {
+    #[command(flatten)]
+    of: UserArgs,
+    /// The parameter `confirmation` of the return address, or that whole address. Take it only from the user of --user:
+    /// the account of whoever has logged in is connected to this user.
+    #[arg(allow_hyphen_values = true)]
+    confirmation: String,
+}
+
+/// The JSON form of the answer lacks the URL, as it lacks all secrets.
+#[derive(Serialize)]
+struct LinkView<'a> {
+    url: &'a str,
+    #[serde(flatten)]
+    link: &'a v1::CreateLinkResponse,
+}
+
+/// Standard output has only the link, for scripts.
+pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()> {
+    let UserArgs { connector, user } = args.of;
+    let request = v1::CreateLinkRequest {
+        workspace: client.workspace.clone(),
+        connector: connector.clone(),
+        user,
+        return_to: args.return_to.unwrap_or_default(),
+        ttl_ms: args.ttl.as_millis().max(1),
+    };
+    let link = &client.gateways.write_again(request).await?;
+    if link.return_to_added {
+        note(&format!(
+            "logins of connector {connector} may return to {}; `evermint connector update` allows more addresses",
+            link.return_to
+        ));
+    }
+    let url = link.url.as_str();
+    client
+        .out
+        .show_as(&LinkView { url, link }, |page| page.line(url))?;
+    if !client.out.is_for_programs() {
+        let next = match link.return_to.as_str() {
+            "" => "its last page shows the text for `evermint connector confirm`".to_owned(),
+            app => format!("the app at {app} has to confirm the login"),
+        };
+        let end = absolute(link.expires_at_ms);
+        note(&format!("the link can be opened once, until {end}; {next}"));
+    }
+    Ok(())
+}
+
+pub(super) async fn confirm(args: ConfirmArgs, client: &ClientContext) -> Result<ExitCode> {
+    let UserArgs { connector, user } = args.of;
+    let in_address = Url::parse(&args.confirmation).ok().and_then(|url| {
+        let (_, value) = url.query_pairs().find(|(name, _)| name == "confirmation")?;
+        Some(value.into_owned())
+    });
+    let request = v1::ConfirmLinkRequest {
+        workspace: client.workspace.clone(),
+        connector: connector.clone(),
+        user: user.clone(),
+        confirmation: in_address.unwrap_or(args.confirmation),
+    };
+    let answer = client.gateways.write(request).await?;
+    let (done, code) = match answer.pending {
+        false => (
+            format!("user {user} has connected {connector}"),
+            ExitCode::SUCCESS,
+        ),
+        true => (
+            "the login is confirmed, and the issuer has not answered yet".to_owned(),
+            ExitCode::from(NO_OUTCOME),
+        ),
+    };
+    client.out.report(&done, &answer)?;
+    Ok(code)
+}

@@ -1,0 +1,277 @@
+//! `evermint connector …`
+
+mod connections;
+mod import;
+mod link;
+pub mod view;
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use evermint_process::duration::Time;
+use evermint_process::exit::usage;
+use evermint_process::stdio::note;
+use evermint_proto::v1;
+
+use crate::common::context::ClientContext;
+use crate::common::prompt::ProgressLine;
+use crate::common::value::{KeyValue, ValueReader, user_id};
+use crate::common::view::{Deletion, Deletions};
+use crate::common::{GetArgs, ListArgs, PAGE, all_pages};
+use crate::provider::login::AppArgs;
+use crate::provider::statics;
+
+pub const EXAMPLES: &str = "\
+Examples:
+  evermint connector create calendar --type google-workspace --config client_id=0oa1 \\
+      --credential client_secret=@secret.txt --scope https://www.googleapis.com/auth/calendar \\
+      --return-to https://app.example/done
+  evermint connector create docs --type mcp --discover https://mcp.example/mcp
+  evermint client create app --connector calendar
+      The login with which your app makes links and reads its users' tokens.
+  evermint connector link calendar --user u-1042 --return-to https://app.example/done
+  evermint sandbox create task-18 --user u-1042 --provider calendar
+  evermint connector connections calendar --problems
+  evermint connector update calendar --credential client_secret=@new.txt";
+
+#[derive(Debug, Subcommand)]
+pub enum ConnectorCommand {
+    /// Register an OAuth app, for all users who connect their accounts to it.
+    #[command(visible_alias = "add")]
+    Create(Box<CreateArgs>),
+    /// Show a connector, or the connection of one user.
+    Get {
+        #[command(flatten)]
+        connector: GetArgs,
+        /// Show the connection of this user.
+        #[arg(long, value_parser = user_id, value_name = "ID")]
+        user: Option<String>,
+    },
+    /// List connectors.
+    #[command(visible_alias = "ls")]
+    List(ListArgs),
+    /// Change the app's secret, scopes or addresses for all users; everything else stays.
+    Update(Box<UpdateArgs>),
+    /// Delete connectors.
+    #[command(visible_alias = "rm")]
+    Delete {
+        /// Names within the workspace.
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Also delete the connections of all users, and revoke them at the issuer.
+        #[arg(long)]
+        delete_connections: bool,
+    },
+    /// Create the link with which one user logs in. It can be opened once.
+    Link(link::LinkArgs),
+    /// Complete a user's login with the confirmation that this user's browser has brought back.
+    Confirm(link::ConfirmArgs),
+    /// List the users of a connector, with the state of their grants.
+    #[command(visible_alias = "users")]
+    Connections(connections::ListArgs),
+    /// Mint a new token for a user, which also shows whether the grant still works.
+    Rotate(connections::UserArgs),
+    /// Delete a user's connection, and revoke it at the issuer.
+    Disconnect(connections::DisconnectArgs),
+    /// Store refresh tokens that the same OAuth app got elsewhere.
+    #[command(after_help = import::EXAMPLES)]
+    Import(import::ImportArgs),
+}
+
+#[derive(Args, Debug)]
+pub struct CreateArgs {
+    /// Name within the workspace. Connectors and providers share their names.
+    name: String,
+    #[command(flatten)]
+    app: AppArgs,
+    #[command(flatten)]
+    settings: SettingArgs,
+}
+
+/// The options that `create` and `update` share.
+#[derive(Args, Debug)]
+struct SettingArgs {
+    /// An address of your app to which a login may return (repeatable).
+    #[arg(long, value_name = "URL")]
+    return_to: Vec<String>,
+    /// The page of your app where a user connects. An agent whose user has no grant gets it in the refusal.
+    #[arg(long, value_name = "URL")]
+    connect_url: Option<String>,
+    /// Refresh a connection that nobody reads after this time, so that the issuer keeps the login. 0 for the default,
+    /// which comes from the profile.
+    #[arg(long, value_name = "TIME")]
+    keep_alive: Option<Time>,
+}
+
+#[derive(Args, Debug)]
+pub struct UpdateArgs {
+    /// Name within the workspace.
+    name: String,
+    /// A setting to add or replace (repeatable), as for `provider create`.
+    #[arg(long, value_name = "KEY=VALUE")]
+    config: Vec<KeyValue>,
+    /// A setting to delete (repeatable).
+    #[arg(long, value_name = "KEY")]
+    delete_config: Vec<String>,
+    /// A secret to add or replace (repeatable), as for `provider create`. The next mint of each user has it.
+    #[arg(long, value_name = "KEY=SOURCE")]
+    credential: Vec<KeyValue>,
+    /// A secret to delete (repeatable).
+    #[arg(long, value_name = "KEY")]
+    delete_credential: Vec<String>,
+    /// A scope of later logins (repeatable); these replace all earlier ones. Existing grants keep their scopes.
+    #[arg(long, value_name = "SCOPE")]
+    scope: Vec<String>,
+    #[command(flatten)]
+    settings: SettingArgs,
+    /// An address to which logins may not return any more (repeatable).
+    #[arg(long, value_name = "URL")]
+    remove_return_to: Vec<String>,
+    /// Let connections mint again that a restore has stopped. A refresh token that was used after the backup ends its
+    /// grant.
+    #[arg(long)]
+    resume: bool,
+    /// Refuse the change if the connector has another version.
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<u64>,
+}
+
+impl ConnectorCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
+        match self {
+            Self::Create(args) => Box::pin(create(*args, client)).await?,
+            Self::Get { connector, user } => match user {
+                None => get(connector, client).await?,
+                Some(user) => connections::get(connector, user, client).await?,
+            },
+            Self::List(args) => list(args, client).await?,
+            Self::Update(args) => update(*args, client).await?,
+            Self::Delete {
+                names,
+                delete_connections,
+            } => delete(names, delete_connections, client).await?,
+            Self::Link(args) => link::create(args, client).await?,
+            Self::Confirm(args) => return link::confirm(args, client).await,
+            Self::Connections(args) => connections::list(args, client).await?,
+            Self::Rotate(args) => return connections::rotate(args, client).await,
+            Self::Disconnect(args) => return connections::disconnect(args, client).await,
+            Self::Import(args) => import::import(args, client).await?,
+        }
+        Ok(ExitCode::SUCCESS)
+    }
+}
+
+async fn create(args: CreateArgs, client: &ClientContext) -> Result<()> {
+    let done = format!("connector {} created", args.name);
+    let request = v1::CreateConnectorRequest {
+        workspace: client.workspace.clone(),
+        name: args.name,
+        return_to: args.settings.return_to,
+        connect_url: args.settings.connect_url.unwrap_or_default(),
+        keep_alive_ms: args.settings.keep_alive.map_or(0, Time::as_millis),
+        ..args.app.request(client).await?
+    };
+    let is_dynamic = request.config.get("client_registration");
+    let is_dynamic = is_dynamic.is_some_and(|kind| kind == "dynamic");
+    let answer = client.gateways.write(request).await?;
+    client.out.report(&done, &answer)?;
+    match answer.connector.unwrap_or_default().redirect_uri.as_str() {
+        "" => note(
+            "warning: users cannot log in yet: set login.public_url on each replica to the HTTPS address at which browsers reach the cluster",
+        ),
+        _ if is_dynamic => {}
+        uri => note(&format!(
+            "register this redirect URI for the client at the issuer: {uri}"
+        )),
+    }
+    Ok(())
+}
+
+async fn get(args: GetArgs, client: &ClientContext) -> Result<()> {
+    let request = v1::GetConnectorRequest {
+        workspace: client.workspace.clone(),
+        name: args.name,
+        consistent: args.read.consistent,
+    };
+    client.out.show(&client.gateways.read(request).await?)
+}
+
+async fn list(args: ListArgs, client: &ClientContext) -> Result<()> {
+    let request = |page_token| v1::ListConnectorsRequest {
+        workspace: args.workspace(client),
+        all_workspaces: args.all_workspaces,
+        page_size: PAGE,
+        page_token,
+    };
+    let connectors = all_pages(client, request, |page| {
+        (page.connectors, page.next_page_token)
+    });
+    client.out.show(&v1::ListConnectorsResponse {
+        connectors: connectors.await?,
+        next_page_token: String::new(),
+    })
+}
+
+async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
+    let mut reader = ValueReader::default();
+    let (credentials, _) = statics(reader.secret(&args.credential)?, Vec::new())?;
+    let config = reader.plain(&args.config)?;
+    reader.warn();
+    let scopes = args.scope.iter().flat_map(|text| text.split_whitespace());
+    let mut request = v1::UpdateConnectorRequest {
+        config,
+        delete_config: args.delete_config,
+        credentials,
+        delete_credentials: args.delete_credential,
+        scopes: scopes.map(str::to_owned).collect(),
+        add_return_to: args.settings.return_to,
+        remove_return_to: args.remove_return_to,
+        connect_url: args.settings.connect_url,
+        keep_alive_ms: args.settings.keep_alive.map(Time::as_millis),
+        resume: args.resume,
+        ..Default::default()
+    };
+    if request == v1::UpdateConnectorRequest::default() {
+        return Err(usage(
+            "nothing to change: give --credential, --scope, --return-to, …",
+        ));
+    }
+    let done = format!("connector {} updated", args.name);
+    (request.workspace, request.name) = (client.workspace.clone(), args.name);
+    request.expected_version = args.if_version;
+    client
+        .out
+        .report(&done, &client.gateways.write(request).await?)
+}
+
+async fn delete(
+    names: Vec<String>,
+    delete_connections: bool,
+    client: &ClientContext,
+) -> Result<()> {
+    let mut deletions = Vec::new();
+    for name in names {
+        let request = v1::DeleteConnectorRequest {
+            workspace: client.workspace.clone(),
+            name: name.clone(),
+            delete_connections,
+        };
+        let mut line = ProgressLine::default();
+        let answer = loop {
+            let answer = client.gateways.write(request.clone()).await?;
+            match answer.remaining {
+                0 => break answer,
+                left => line.show(&format!("deleting {name}: {left} connections are left")),
+            }
+        };
+        deletions.push(Deletion {
+            name,
+            deleted: answer.deleted,
+            position: answer.position,
+            revocations: Vec::new(),
+        });
+    }
+    let kind = "connector";
+    client.out.show(&Deletions { kind, deletions })
+}

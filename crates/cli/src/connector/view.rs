@@ -1,0 +1,98 @@
+//! Connectors and connections.
+
+use evermint_proto::v1;
+use evermint_report::page::{Cell, Page, Row, Tone, absolute, span};
+use evermint_report::words::{name, verdict_cell};
+
+use crate::common::out::Render;
+use crate::common::view::text_cell;
+
+pub(crate) fn row(c: &v1::Connector, _: &Page) -> Row {
+    vec![
+        ("NAME", c.name.as_str().into()),
+        ("WORKSPACE", c.workspace.as_str().into()),
+        ("TYPE", c.r#type.as_str().into()),
+        ("USERS", c.connections.into()),
+        ("ENDED", problems(c.needs_reauthorization, Tone::Bad)),
+        ("FAILING", problems(c.failing, Tone::Warn)),
+    ]
+}
+
+fn problems(count: u64, tone: Tone) -> Cell {
+    Cell::new(
+        count.to_string(),
+        if count == 0 { Tone::Plain } else { tone },
+    )
+}
+
+impl Render for v1::Connector {
+    fn render(&self, page: &mut Page) {
+        let mut fields: Vec<(&str, Cell)> = vec![
+            ("name", self.name.as_str().into()),
+            ("workspace", self.workspace.as_str().into()),
+            ("type", self.r#type.as_str().into()),
+            ("variable", self.credential_key.as_str().into()),
+            ("scopes", text_cell(&self.scopes.join(" "))),
+            ("login page", text_cell(&self.authorization_endpoint)),
+            ("token url", text_cell(&self.token_url)),
+            ("revoke url", text_cell(&self.revoke_url)),
+            ("redirect uri", text_cell(&self.redirect_uri)),
+            ("returns to", text_cell(&self.return_to.join(" "))),
+            ("connect url", text_cell(&self.connect_url)),
+            ("keep-alive", span(self.keep_alive_ms).into()),
+            ("secrets", text_cell(&self.secret_material.join(", "))),
+        ];
+        let settings = self.public_material.iter().chain(&self.config);
+        let settings = settings.filter(|(key, _)| *key != "authorization_endpoint");
+        fields.extend(settings.map(setting));
+        fields.extend([
+            ("users", self.connections.into()),
+            ("ended", problems(self.needs_reauthorization, Tone::Bad)),
+            ("failing", problems(self.failing, Tone::Warn)),
+            ("version", self.version.into()),
+            ("created", absolute(self.created_at_ms).into()),
+        ]);
+        page.fields(&fields);
+    }
+}
+
+fn setting((key, value): (&String, &String)) -> (&'static str, Cell) {
+    ("config", format!("{key}={value}").into())
+}
+
+pub(crate) fn connection_row(c: &v1::Connection, page: &Page) -> Row {
+    vec![
+        ("USER", c.user.as_str().into()),
+        ("STATE", state(c)),
+        ("CONNECTED", page.when(c.connected_at_ms).into()),
+        ("LAST MINT", page.when_any(c.last_mint_at_ms)),
+        ("NEXT MINT", page.when_any(c.due_at_ms)),
+        ("CAUSE", text_cell(&c.cause)),
+    ]
+}
+
+fn state(connection: &v1::Connection) -> Cell {
+    match connection.verdict() {
+        v1::Verdict::Fresh | v1::Verdict::Pending if connection.idle => "idle".into(),
+        verdict => verdict_cell(&name(verdict)),
+    }
+}
+
+impl Render for v1::Connection {
+    fn render(&self, page: &mut Page) {
+        let mut fields: Vec<(&str, Cell)> = vec![
+            ("connector", self.connector.as_str().into()),
+            ("user", self.user.as_str().into()),
+            ("state", state(self)),
+            ("cause", text_cell(&self.cause)),
+            ("connected", absolute(self.connected_at_ms).into()),
+            ("last mint", page.when_any(self.last_mint_at_ms)),
+            ("next mint", page.when_any(self.due_at_ms)),
+            ("login ends", page.when_any(self.login_expires_at_ms)),
+            ("generation", self.generation.into()),
+            ("id", self.id.as_str().into()),
+        ];
+        fields.extend(self.config.iter().map(setting));
+        page.fields(&fields);
+    }
+}

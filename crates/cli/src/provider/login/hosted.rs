@@ -1,0 +1,142 @@
+//! A login whose redirect the cluster receives, at its public HTTPS address. The browser then brings a confirmation to
+//! this program, so that somebody else who opens the link cannot complete the login.
+
+use std::process::ExitCode;
+
+use anyhow::{Context, Result, anyhow};
+use evermint_minter::{LoginError, RedirectUri};
+use evermint_process::exit::advised;
+use evermint_process::stdio::note;
+use evermint_proto::v1;
+use tonic::Code;
+use url::Url;
+
+use super::args::LoginArgs;
+use super::browser::{Expected, Redirect};
+use super::draft::{Draft, setting};
+use super::prepare::prepare;
+use crate::common::context::ClientContext;
+use crate::provider::minted::show_minted;
+use crate::provider::statics;
+use crate::refresh::mint_outcome::WAIT;
+
+/// Any free port of this computer.
+const RETURN_TO: &str = "http://127.0.0.1/";
+
+/// The cluster's redirect URI; `None` if it hosts no logins.
+pub(super) async fn redirect_uri(client: &ClientContext) -> Result<Option<String>> {
+    let request = v1::GetLoginSettingsRequest::default();
+    let settings = client.gateways.read_unless(Code::Unimplemented, request);
+    let uri = settings.await?.map(|settings| settings.redirect_uri);
+    Ok(uri.filter(|uri| !uri.is_empty()))
+}
+
+pub(super) fn not_hosted() -> anyhow::Error {
+    advised(
+        "the cluster has no redirect URI, because its replicas have no public address",
+        "set login.public_url on each replica to the HTTPS address at which browsers reach the cluster",
+    )
+}
+
+/// Uses the cluster's redirect URI if the operator asks for it, the last login had it, or the service accepts no other.
+pub(super) async fn select(
+    args: &LoginArgs,
+    draft: &mut Draft,
+    client: &ClientContext,
+) -> Result<()> {
+    let chosen = draft
+        .setting(setting::REDIRECT_URI)
+        .filter(|_| !args.hosted);
+    let can_be_local = RedirectUri::usual(&draft.spec.login).is_some();
+    if !args.hosted && chosen.is_none() && can_be_local {
+        return Ok(());
+    }
+    match redirect_uri(client).await? {
+        Some(uri) if chosen.is_none_or(|chosen| chosen == uri) => draft.host(uri),
+        None if args.hosted => return Err(not_hosted()),
+        Some(_) | None => {}
+    }
+    Ok(())
+}
+
+/// Lets the operator log in with a link, and confirms the login.
+pub(super) async fn log_in(
+    args: &LoginArgs,
+    draft: Draft,
+    client: &ClientContext,
+) -> Result<ExitCode> {
+    prepare(&draft, false)?;
+    let (workspace, name) = (&client.workspace, &args.name);
+    let is_registered_by_hand = draft.setting(setting::SERVER).is_none();
+    let delete_config = draft.stale_settings();
+    let refresh = v1::ConfigureRefreshRequest {
+        scopes: draft.scopes(),
+        ..draft.refresh()
+    };
+    let redirect = Redirect::open(RETURN_TO.parse()?).await?;
+    let request = v1::CreateProviderLinkRequest {
+        workspace: workspace.clone(),
+        provider: name.clone(),
+        r#type: draft.profile.id.to_string(),
+        config: draft.config,
+        credentials: statics(draft.credentials, Vec::new())?.0,
+        refresh: Some(refresh),
+        return_to: redirect.uri.to_string(),
+        ttl_ms: 0,
+    };
+    let link = client.gateways.write_again(request).await?;
+    if is_registered_by_hand {
+        let uri = &link.redirect_uri;
+        note(&format!(
+            "register this redirect URI for the client at the issuer: {uri}"
+        ));
+    }
+    let page: Url = link.url.parse().context("the cluster's link")?;
+    let returned = redirect.receive(Confirmation, &page, !args.no_browser);
+    let returned = tokio::time::timeout(args.timeout.get(), returned).await;
+    let request = v1::ConfirmProviderLinkRequest {
+        workspace: workspace.clone(),
+        provider: name.clone(),
+        confirmation: returned
+            .map_err(|_| anyhow!("there was no login within {}", args.timeout))??,
+    };
+    let answer = client.gateways.write(request).await?;
+    let mut written = v1::GetProviderResponse {
+        provider: answer.provider,
+        position: answer.position,
+    };
+    if !delete_config.is_empty() {
+        let request = v1::UpdateProviderRequest {
+            workspace: workspace.clone(),
+            name: name.clone(),
+            delete_config,
+            ..Default::default()
+        };
+        let updated = client.gateways.write(request).await;
+        let updated =
+            updated.context("the login is stored, but the provider keeps old settings")?;
+        written.provider = updated.provider;
+    }
+    let done = if answer.created { "created" } else { "updated" };
+    let minting = Vec::from_iter(answer.status.filter(|_| answer.pending));
+    show_minted(done, written, minting, Some(WAIT), client).await
+}
+
+/// The parameter with which the cluster sends the browser back.
+struct Confirmation;
+
+impl Expected for Confirmation {
+    type Outcome = String;
+
+    fn redirected(&self, url: &Url) -> Result<String, LoginError> {
+        let parameter = |name: &str| {
+            let (_, value) = url.query_pairs().find(|(other, _)| other == name)?;
+            Some(value.into_owned())
+        };
+        match (parameter("error"), parameter("confirmation")) {
+            (Some(error), _) => Err(LoginError::Denied(error.replace(char::is_control, ""))),
+            (None, Some(confirmation)) => Ok(confirmation),
+            (None, None) => Err(LoginError::Foreign),
+        }
+    }
+}
