@@ -233,6 +233,7 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
         providers: vec![ProviderId(1)],
         identity: None,
         ttl_ms: None,
+        user: None,
     }))?;
     Ok(world.state)
 }
@@ -297,6 +298,7 @@ impl World {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 excess: None,
+                settings: Default::default(),
             },
             credential: id,
         }))

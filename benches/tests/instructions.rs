@@ -201,6 +201,7 @@ async fn start() -> (FakeCluster, LocalApi) {
         tls: None,
         balancers: Vec::new(),
         local: api.clone(),
+        login: Default::default(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     tokio::spawn(serve(

@@ -88,6 +88,7 @@ impl World {
                 providers: self.ids.iter().map(|id| id.provider).collect(),
                 identity: None,
                 ttl_ms: None,
+                user: None,
             }));
         }
         commands.push(self.route());

@@ -427,6 +427,7 @@ impl World {
             new_material: material.into_iter().collect(),
             material_lifetimes_ms: Default::default(),
             excess: is_wider.then(|| "more than was asked for".to_owned()),
+            settings: Default::default(),
         }
     }
 

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use super::managed::changed_labels;
 use super::provider::check_count;
-use super::{Tx, changed, cloned};
+use super::{Tx, changed, cloned, connector};
 use crate::assertion::UsedAssertions;
-use crate::client::{ClientAuthMethod, ClientBinding, ClientSecret, OAuthClient, limit};
+use crate::client::{
+    ClientAuthMethod, ClientBinding, ClientConfig, ClientSecret, OAuthClient, limit,
+};
 use crate::command::{
     CreateClient, DeleteClient, Done, Kind, Outcome, RecordTokenRead, Refusal, RotateClientSecret,
     UpdateClient, UseAssertion,
@@ -25,7 +27,7 @@ impl Tx<'_> {
         let others = self.state.clients.values();
         let others = others.filter(|c| c.workspace == *workspace).count();
         check_count("clients", others + 1, limit::CLIENTS)?;
-        self.check_bindings(workspace, &command.config.credentials, 0)?;
+        self.check_bindings(workspace, &command.config, 0)?;
         let mut config = command.config.clone();
         for binding in &mut config.credentials {
             if let Some(narrowed) = &mut binding.narrowed {
@@ -49,14 +51,20 @@ impl Tx<'_> {
     fn check_bindings(
         &self,
         workspace: &Workspace,
-        bindings: &[ClientBinding],
+        config: &ClientConfig,
         kept: usize,
     ) -> Result<(), Refusal> {
+        let bindings = &config.credentials;
         check_count("credentials", bindings.len(), limit::CREDENTIALS)?;
         for (i, binding) in bindings.iter().enumerate() {
             let provider = self.provider(binding.provider)?;
             if provider.workspace != *workspace {
                 return Err(Refusal::OtherWorkspace);
+            }
+            let is_alone = bindings.len() == 1 && config.labels.is_empty();
+            if !(provider.is_plain() || (is_alone && provider.connector.is_some())) {
+                let rule = "its client can have no other credentials and no labels";
+                return Err(connector::refusal(&provider, rule));
             }
             let key = binding.key.as_ref();
             if i >= kept && key.is_some_and(|key| !provider.credentials.contains(key)) {
@@ -108,7 +116,7 @@ impl Tx<'_> {
         if let Some(end) = command.expires_at {
             config.expires_at = (end.0 > 0).then_some(end);
         }
-        self.check_bindings(&client.workspace, &config.credentials, kept)?;
+        self.check_bindings(&client.workspace, config, kept)?;
         for binding in &mut config.credentials[kept..] {
             if let Some(narrowed) = &mut binding.narrowed {
                 self.derive(binding.provider, narrowed)?;
@@ -166,7 +174,8 @@ impl Tx<'_> {
     pub(super) fn record_token_read(&mut self, command: &RecordTokenRead) -> Outcome {
         let provider = self.provider(command.credential.provider)?;
         let key = &command.credential.key;
-        let object = format!("{}/{} {key}", provider.workspace, provider.name);
+        let mut object = format!("{}/{} {key}", provider.workspace, provider.name);
+        object.extend(provider.user().map(|user| format!(" user={user}")));
         let name = match command.is_response {
             true => "read-issuer-response",
             false => "read-token",

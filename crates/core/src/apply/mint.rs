@@ -60,7 +60,7 @@ impl Tx<'_> {
         if refresh.config.strategy.is_pushed() {
             return Err(Refusal::Pushed);
         }
-        if credential.borrows_tickets() {
+        if credential.borrows_tickets() || credential.is_template() {
             return Err(Refusal::NoRefresh);
         }
         if !owns || self.state.is_draining(command.owner, granted_at) {
@@ -195,6 +195,8 @@ impl Tx<'_> {
             refresh.due_at = earliest.max(ticket.granted_at + Duration::from_millis(after));
             refresh.due_reason = Reason::Due;
         }
+        self.finish_login(&credential, &mut refresh, mint);
+        self.rest(&credential, &mut refresh, ticket.granted_at);
         refresh.failures = 0;
         refresh.lost = None;
         refresh.last_mint_at = Some(self.stamp.at);

@@ -4,13 +4,14 @@
 //! clamped so that it never runs back. It returns the keys of the records that it wrote or
 //! removed; they tell the store what to persist and the readers what to look at again.
 //!
-//! Each family of commands has a file: `admission`, `audit`, `client`, `cluster`, `keys`,
+//! Each family of commands has a file: `admission`, `audit`, `client`, `cluster`, `connector`, `keys`,
 //! `provider`, `profile`, `refresh`, `route`, `sandbox`, `mint`, the mint protocol, and
 //! `revocation`. `change` keeps working grants, and `doubt` plans retries. `restart` begins a cluster again from a saved state.
 
 mod audit;
 mod client;
 mod cluster;
+mod connector;
 mod idempotency;
 mod managed;
 mod mint;
@@ -151,6 +152,8 @@ fn is_idempotent(command: &Command) -> bool {
             | Command::ExpireTicket(_)
             | Command::AbandonTicket(_)
             | Command::MintEarly(_)
+            | Command::MintOnDemand(_)
+            | Command::DropExpiredTokens(_)
             | Command::ExpireSandboxes(_)
             | Command::AssignShards(_)
             | Command::RegisterReplica(_)
@@ -199,6 +202,15 @@ impl Tx<'_> {
             Command::DetachProvider(c) => self.detach_provider(c),
             Command::SetAttachment(c) => self.set_attachment(c),
             Command::ExpireSandboxes(_) => self.expire_sandboxes(),
+            Command::CreateConnector(c) => self.create_connector(c),
+            Command::UpdateConnector(c) => self.update_connector(c),
+            Command::Connect(c) => self.connect(c),
+            Command::ImportConnections(c) => self.import_connections(c),
+            Command::DeleteConnection(c) => self.delete_connection(c),
+            Command::MintOnDemand(c) => self.mint_on_demand(c),
+            Command::DropExpiredTokens(c) => self.drop_expired_tokens(c),
+            Command::CreateLogin(c) => self.create_login(c),
+            Command::AdvanceLogin(c) => self.advance_login(c),
             Command::GrantTicket(c) => self.grant_ticket(c),
             Command::CommitMint(c) => self.commit_mint(c),
             Command::FailMint(c) => self.fail_mint(c),

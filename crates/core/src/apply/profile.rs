@@ -68,7 +68,7 @@ impl Tx<'_> {
             .state
             .providers
             .values()
-            .filter(|p| self.uses(p, scope, id))
+            .filter(|p| p.connection.is_none() && self.uses(p, scope, id))
             .map(|p| format!("provider {}/{}", p.workspace, p.name))
             .collect();
         if !users.is_empty() {

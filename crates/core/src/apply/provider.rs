@@ -19,6 +19,15 @@ use crate::time::millis;
 
 impl Tx<'_> {
     pub(super) fn create_provider(&mut self, command: &CreateProvider) -> Outcome {
+        self.create_provider_as("create-provider", command)
+    }
+
+    /// `audited` is the name of the command in the audit trail.
+    pub(super) fn create_provider_as(
+        &mut self,
+        audited: &str,
+        command: &CreateProvider,
+    ) -> Outcome {
         let CreateProvider {
             id,
             ref workspace,
@@ -46,6 +55,8 @@ impl Tx<'_> {
             created_at: self.date(),
             touched: self.stamp.position,
             labels: Default::default(),
+            connector: None,
+            connection: None,
             set: String::new(),
         };
         // A refresh may be refused: then nothing of the provider may stay.
@@ -56,7 +67,7 @@ impl Tx<'_> {
             self.put_credential(credential);
         }
         self.put_provider(provider);
-        self.audit_change("create-provider", format_args!("{workspace}/{name}"));
+        self.audit_change(audited, format_args!("{workspace}/{name}"));
         for (key, refresh) in refreshes {
             let credential = CredentialId {
                 provider: id,
@@ -217,10 +228,17 @@ impl Tx<'_> {
             .values()
             .filter(|c| c.config.credentials.iter().any(|b| b.provider == id))
             .map(|c| format!("client {}", c.name));
-        let users: Vec<String> = sandboxes.chain(routes).chain(clients).collect();
+        let connection = self.state.connections_of(id, "").next();
+        let connections = connection.map(|_| "the connections of its users".to_owned());
+        let users = sandboxes.chain(routes).chain(clients).chain(connections);
+        let users: Vec<String> = users.collect();
+        let (kind, audited) = match provider.connector {
+            Some(_) => (Kind::Connector, "delete-connector"),
+            None => (Kind::Provider, "delete-provider"),
+        };
         if !users.is_empty() {
             return Err(Refusal::InUse {
-                kind: Kind::Provider,
+                kind,
                 by: users.join(", "),
             });
         }
@@ -237,7 +255,7 @@ impl Tx<'_> {
             .remove(&(provider.workspace.clone(), provider.name.clone()));
         self.state.providers.remove(&id);
         self.audit_change(
-            "delete-provider",
+            audited,
             format_args!("{}/{}", provider.workspace, provider.name),
         );
         changed(true)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::provider::check_count;
-use super::{Tx, changed, check_version, cloned};
+use super::{Tx, changed, check_version, cloned, connector};
 use crate::attachment::Attachment;
 use crate::command::{
     AddSigningKey, AttachProvider, CreateSandbox, DeleteSandbox, DetachProvider, Done, Kind,
@@ -37,6 +37,7 @@ impl Tx<'_> {
             token_epoch: 1,
             renewals: Vec::new(),
             identity: command.identity.clone(),
+            user: command.user.clone(),
             revoked_at: None,
             attachments: BTreeMap::new(),
             expires_at: command
@@ -240,6 +241,10 @@ impl Tx<'_> {
         let provider = self.provider(id)?;
         if provider.workspace != sandbox.workspace {
             return Err(Refusal::OtherWorkspace);
+        }
+        if !provider.is_plain() && (sandbox.user.is_none() || provider.connector.is_none()) {
+            let rule = "only the sandbox of a user gets its tokens; create one with --user";
+            return Err(connector::refusal(&provider, rule));
         }
         let others = sandbox.providers.iter().filter(|other| **other != id);
         check_count("attached providers", others.count() + 1, limit::ATTACHED)?;

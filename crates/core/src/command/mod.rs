@@ -4,12 +4,14 @@
 //! [`Stamp`](crate::time::Stamp). Each proposal has a [`RequestId`]; a repeated proposal returns the first
 //! outcome.
 
+mod connector;
 mod managed;
 pub(crate) mod outcome;
 mod payload;
 
 use std::collections::BTreeMap;
 
+pub use connector::*;
 pub use managed::*;
 pub use outcome::*;
 pub use payload::*;
@@ -79,6 +81,17 @@ pub enum Command {
     DetachProvider(DetachProvider),
     SetAttachment(Box<SetAttachment>),
     ExpireSandboxes(ExpireSandboxes),
+
+    // Connectors and hosted logins.
+    CreateConnector(Box<CreateConnector>),
+    UpdateConnector(Box<UpdateConnector>),
+    Connect(Box<Connect>),
+    ImportConnections(ImportConnections),
+    DeleteConnection(DeleteConnection),
+    MintOnDemand(MintOnDemand),
+    DropExpiredTokens(DropExpiredTokens),
+    CreateLogin(Box<CreateLogin>),
+    AdvanceLogin(AdvanceLogin),
 
     // The mint protocol, see docs/guarantees.md.
     GrantTicket(GrantTicket),
@@ -192,7 +205,11 @@ impl Command {
             Self::CreateClient(c) if requires_workspace(c.config.login.identity()) => LEVEL_3,
             Self::CreateSandbox(c) if requires_workspace(c.identity.as_ref()) => LEVEL_3,
             Self::SetAttachment(_) | Self::ExpireSandboxes(_) => LEVEL_3,
-            Self::CreateSandbox(c) if c.ttl_ms.is_some() => LEVEL_3,
+            Self::CreateSandbox(c) if c.ttl_ms.is_some() || c.user.is_some() => LEVEL_3,
+            Self::CreateConnector(_) | Self::UpdateConnector(_) | Self::Connect(_) => LEVEL_3,
+            Self::ImportConnections(_) | Self::DeleteConnection(_) => LEVEL_3,
+            Self::MintOnDemand(_) | Self::DropExpiredTokens(_) => LEVEL_3,
+            Self::CreateLogin(_) | Self::AdvanceLogin(_) => LEVEL_3,
             Self::CreateClient(c) if c.config.credentials.iter().any(|b| b.narrowed.is_some()) => {
                 LEVEL_3
             }

@@ -36,6 +36,8 @@ pub enum Done {
     Settled,
     /// The number of secrets that were sealed again.
     Resealed(u32),
+    /// The number of connections that were created.
+    Imported(u32),
 }
 
 /// Why a command was refused. A refused command changes nothing except the log position, but
@@ -212,6 +214,14 @@ pub enum Refusal {
         "internal error: the command failed while it was applied, and changed nothing; the logs of the replicas say where"
     )]
     Internal,
+    /// A connector cannot be used in this way.
+    #[error("{name} is a connector: {rule}")]
+    Connector {
+        /// The connector's name.
+        name: Name,
+        /// The rule that the command breaks.
+        rule: String,
+    },
     /// The proposal is older than the oldest stored answer, so it may have been applied before.
     #[error("the request is too old to tell whether it was applied before")]
     TooOld,
@@ -231,6 +241,9 @@ pub enum Kind {
     Profile,
     Revocation,
     Client,
+    Connector,
+    Connection,
+    Login,
 }
 
 /// The outcome of a proposal and its position in the log.

@@ -10,6 +10,7 @@ use crate::attachment::Attachment;
 use crate::audit::{ClientReads, Origin, RefusedCalls};
 use crate::client::{ClientConfig, ClientSecret, IdentityRule};
 use crate::cluster_ca::JoinTokenId;
+use crate::connector::{Connector, UserId};
 use crate::credential::{Early, Reason, RefreshConfig};
 use crate::encoding;
 use crate::id::{
@@ -78,6 +79,39 @@ pub struct CreateProvider {
     pub credentials: BTreeMap<CredentialKey, StaticValue>,
     /// Credentials that are minted; their first mints are due at once.
     pub refreshes: BTreeMap<CredentialKey, NewRefresh>,
+}
+
+/// The provider has one refresh, which becomes the template, and no static credential.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateConnector {
+    pub provider: CreateProvider,
+    pub connector: Connector,
+}
+
+/// Replaces everything except the name, the type and the key. Refused if `expected_version` is outdated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateConnector {
+    pub id: ProviderId,
+    pub expected_version: u64,
+    pub config: BTreeMap<String, String>,
+    pub connector: Connector,
+    /// `None` keeps the template.
+    pub template: Option<NewRefresh>,
+    /// Lets the connections mint again that a restore has stopped.
+    pub resume: bool,
+}
+
+/// Gives a user's connection the code of a login. A grant that works stays until the code has minted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connect {
+    pub connector: ProviderId,
+    pub user: UserId,
+    /// The connection for which the material is sealed.
+    pub id: ProviderId,
+    /// Whether the user had no connection when the command was made. It is refused if that has changed.
+    pub is_new: bool,
+    pub refresh: NewRefresh,
+    pub login_ends_at: Option<UnixMs>,
 }
 
 /// Merges the changes; `None` deletes a key. Refused if `expected_version` is outdated.
@@ -221,6 +255,9 @@ pub struct CreateSandbox {
     /// The time after which the sandbox ends.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
+    /// The user whose tokens it gets from connectors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<UserId>,
 }
 
 /// Changes nothing if the sandbox does not exist.

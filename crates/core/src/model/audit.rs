@@ -12,6 +12,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_ca::sha256;
+use crate::connector::UserId;
 use crate::credential::Reason;
 use crate::encoding;
 use crate::id::{
@@ -157,7 +158,7 @@ pub struct RefusedCalls {
 /// Reads of one token by one OAuth client. It has the names, because the provider may be deleted before the record is
 /// written.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
-#[display("{workspace}/{provider} {key} reads={count}")]
+#[display("{workspace}/{provider} {key} reads={count}{}", user.as_ref().map(|user| format!(" user={user}")).unwrap_or_default())]
 pub struct ClientReads {
     /// The workspace of the provider.
     pub workspace: Workspace,
@@ -167,6 +168,9 @@ pub struct ClientReads {
     pub key: CredentialKey,
     /// The number of reads.
     pub count: u64,
+    /// The user, if the provider is a connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<UserId>,
 }
 
 /// The outcome of a mint. The digest covers the names of the variants.

@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::attachment::Narrowing;
 use crate::change::Changes;
+use crate::connector::Usage;
 use crate::encoding;
 use crate::id::{
     Attempt, AuthorizationEpoch, CredentialId, CredentialKey, Generation, Position, ReplicaId,
@@ -112,6 +113,9 @@ pub struct Refresh {
     /// The changes since the configuration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changes: Option<Box<Changes>>,
+    /// Set if it belongs to a connector.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub usage: Option<Box<Usage>>,
 }
 
 /// The expiry of material, as reported by the issuer.
@@ -472,7 +476,7 @@ impl Credential {
     pub fn next_mint(&self) -> Option<(&Refresh, UnixMs, Reason)> {
         let refresh = self.refresh.as_ref()?;
         let own = match &self.phase {
-            _ if refresh.config.strategy.is_pushed() => None,
+            _ if refresh.config.strategy.is_pushed() || self.is_template() => None,
             Phase::Ticketed(_) => return None,
             _ if refresh.health.is_final => None,
             Phase::InDoubt(doubt) => Some((doubt.until.max(refresh.due_at), Reason::AfterDoubt)),
@@ -544,7 +548,8 @@ impl Credential {
         let health = self.refresh.as_ref().map(|r| &r.health);
         let expired = self.value.as_ref().is_some_and(|v| v.is_expired(now));
         match health {
-            Some(health) if health.is_final => health.verdict,
+            // The token of a connection expires whenever nobody reads it.
+            Some(health) if health.is_final || self.is_connection() => health.verdict,
             _ if expired => Verdict::Expired,
             Some(health) => health.verdict,
             None => Verdict::Fresh,

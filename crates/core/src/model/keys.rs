@@ -130,6 +130,9 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
         clients: _,
         // Its answers expire, and only their callers have the keys that open them.
         idempotency: _,
+        // They expire, and only their browsers have the keys that open them.
+        logins: _,
+        connections: _,
         provider_names: _,
         sandbox_names: _,
         answer_order: _,
@@ -189,6 +192,7 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
             unrecorded: _,
             spent: _,
             changes: _,
+            usage: _,
         } = refresh;
         material
     });

@@ -107,6 +107,8 @@ pub struct Minted {
     pub scopes: Option<Vec<String>>,
     /// Why nobody may get the token: it can do more than a narrowing asked for. The new material counts anyway.
     pub excess: Option<String>,
+    /// Settings of the provider that the exchange of a login's code has found.
+    pub settings: BTreeMap<String, String>,
 }
 
 impl Minted {
@@ -120,6 +122,7 @@ impl Minted {
             material_lifetimes: BTreeMap::new(),
             scopes: None,
             excess: None,
+            settings: BTreeMap::new(),
         }
     }
 }
@@ -141,6 +144,9 @@ pub struct SealedMint {
     /// [`Minted::excess`]; there are no outputs then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excess: Option<String>,
+    /// [`Minted::settings`].
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
 }
 
 impl SealedMint {

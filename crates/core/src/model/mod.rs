@@ -5,6 +5,7 @@ pub mod attachment;
 pub mod audit;
 pub mod client;
 pub mod cluster_ca;
+pub mod connector;
 pub mod credential;
 pub mod idempotency;
 pub mod keys;

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attachment::Attachment;
 use crate::client::IdentityRule;
+use crate::connector::{Connection, Connector, UserId};
 use crate::id::{CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace};
 pub use crate::labels::Labels;
 use crate::renewal::ChainEnd;
@@ -53,6 +54,12 @@ pub struct Provider {
     /// Lists and clients select providers by these.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: Labels,
+    /// Set if it is the OAuth app of many users.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connector: Option<Box<Connector>>,
+    /// Set if it is the grant of one user of a connector. Its name is then that of the connector.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connection: Option<Box<Connection>>,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,
@@ -119,6 +126,9 @@ pub struct Sandbox {
     /// When it ends, by the cluster clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<UnixMs>,
+    /// The user whose tokens it gets from connectors; never changes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<UserId>,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,

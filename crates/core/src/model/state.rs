@@ -17,6 +17,8 @@ use crate::audit::{AuditRecord, Link, Trail};
 use crate::client::OAuthClient;
 use crate::cluster_ca::{ClusterCa, JoinToken, JoinTokenId};
 use crate::command::outcome::Answer;
+use crate::connector::UserId;
+use crate::connector::login::{Login, LoginId};
 use crate::credential::Credential;
 use crate::id::{
     ClientId, CredentialId, CredentialKey, InstallationId, Name, Position, ProfileId, ProviderId,
@@ -79,9 +81,12 @@ pub struct State {
     pub clients: OrdMap<ClientId, Arc<OAuthClient>>,
     /// The idempotency keys of recent writes.
     pub idempotency: IdempotencyKeys,
+    /// Hosted logins that are not finished.
+    pub logins: OrdMap<LoginId, Arc<Login>>,
 
     // Indexes, calculated from the maps above and never stored.
     pub(crate) provider_names: OrdMap<(Workspace, Name), ProviderId>,
+    pub(crate) connections: OrdMap<(ProviderId, UserId), ProviderId>,
     pub(crate) sandbox_names: OrdMap<(Workspace, Name), SandboxId>,
     pub(crate) answer_order: OrdMap<Position, RequestId>,
     pub(crate) tickets: CurrentTickets,
@@ -238,7 +243,7 @@ impl State {
         at.minus(self.clock_ahead())
     }
 
-    /// A provider by name.
+    /// A provider or a connector by name.
     pub fn provider_named(&self, workspace: &Workspace, name: &Name) -> Option<&Arc<Provider>> {
         let id = self
             .provider_names
@@ -357,7 +362,12 @@ impl State {
     pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
         let name = (provider.workspace.clone(), provider.name.clone());
         // An insertion copies a part of the index, also if it changes nothing.
-        if self.provider_names.get(&name) != Some(&id) {
+        if let Some(connection) = &provider.connection {
+            let user = (connection.connector, connection.user.clone());
+            if self.connections.get(&user) != Some(&id) {
+                self.connections.insert(user, id);
+            }
+        } else if self.provider_names.get(&name) != Some(&id) {
             self.provider_names.insert(name, id);
         }
         put(&mut self.providers, id, provider);
@@ -402,6 +412,7 @@ impl State {
             Key::Revocation(id) => encoded(&self.revocations, id),
             Key::Client(id) => encoded(&self.clients, id),
             Key::Idempotency(id) => encoded(&self.idempotency.uses, id),
+            Key::Login(id) => encoded(&self.logins, id),
         }
     }
 
@@ -426,6 +437,7 @@ impl State {
             .chain(self.revocations.keys().cloned().map(Key::Revocation))
             .chain(self.clients.keys().map(|id| Key::Client(*id)))
             .chain(self.idempotency.uses.keys().map(|id| Key::Idempotency(*id)))
+            .chain(self.logins.keys().map(|id| Key::Login(*id)))
     }
 
     /// All records in the order of their keys, as in a snapshot.
@@ -493,6 +505,7 @@ impl State {
             Key::Revocation(id) => put(&mut self.revocations, id.clone(), read(key, bytes)?),
             Key::Client(id) => put(&mut self.clients, *id, read(key, bytes)?),
             Key::Idempotency(id) => self.idempotency.put(*id, read(key, bytes)?),
+            Key::Login(id) => put(&mut self.logins, *id, read(key, bytes)?),
         }
         Ok(())
     }

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use super::binding::Binding;
 use super::login::{ConnectionValue, ValueSource};
 use super::refusal::fits;
@@ -45,16 +47,55 @@ impl Profile {
         found: &[String],
         settings: &BTreeMap<String, String>,
     ) -> Result<Option<String>, String> {
-        let key = self.config.iter().find(|key| key.name == wanted.setting);
-        let (Some(key), Some(first)) = (key, found.first()) else {
+        let wanted = self.wanted_value(wanted, settings);
+        wanted.map_or(Ok(None), |wanted| wanted.setting(found))
+    }
+
+    /// A value with its bounds, for a provider with these settings. `None` if the profile has no setting for it.
+    pub fn wanted_value(
+        &self,
+        value: &ConnectionValue,
+        settings: &BTreeMap<String, String>,
+    ) -> Option<WantedValue> {
+        let key = self.config.iter().find(|key| key.name == value.setting)?;
+        let stored = settings.keys().find(|name| key.is_called(name));
+        Some(WantedValue {
+            value: value.clone(),
+            name: stored.unwrap_or(&key.name).clone(),
+            format: key.format.clone(),
+            current: key.value(settings).map(str::to_owned),
+        })
+    }
+}
+
+/// A value that a login looks for, with all that is needed to check it without the profile.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedValue {
+    /// Where it is found.
+    pub value: ConnectionValue,
+    /// The name under which the provider has the setting, which may be an alias.
+    pub name: String,
+    format: Format,
+    current: Option<String>,
+}
+
+impl WantedValue {
+    /// As [`Profile::connection_setting`].
+    ///
+    /// # Errors
+    /// If the value is outside the profile's bounds. The text does not contain the value.
+    pub fn setting(&self, found: &[String]) -> Result<Option<String>, String> {
+        let Some(first) = found.first() else {
             return Ok(None);
         };
-        let mut accepted = found.iter().flat_map(|v| wanted.accept(v, &key.format));
-        if accepted.any(|value| Some(value.as_str()) == key.value(settings)) {
+        let mut accepted = found
+            .iter()
+            .flat_map(|v| self.value.accept(v, &self.format));
+        if accepted.any(|value| Some(value) == self.current) {
             return Ok(None);
         }
-        let accepted = wanted.accept(first, &key.format).map(Some);
-        accepted.map_err(|problem| format!("the issuer's {} {problem}", wanted.field))
+        let accepted = self.value.accept(first, &self.format).map(Some);
+        accepted.map_err(|problem| format!("the issuer's {} {problem}", self.value.field))
     }
 }
 

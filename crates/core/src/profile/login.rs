@@ -85,8 +85,43 @@ impl LoginRules {
         }
     }
 
+    /// The parameters of the login page for these scopes, including `scope`.
+    pub fn page_parameters(&self, scopes: &[String]) -> BTreeMap<String, String> {
+        let mut parameters = self.parameters.clone();
+        let separator = match self.scope_separator.as_str() {
+            "" => " ",
+            separator => separator,
+        };
+        if !scopes.is_empty() {
+            parameters.insert("scope".to_owned(), scopes.join(separator));
+        }
+        parameters
+    }
+
+    /// Adds parameters for the audience and the resource in this public material. Issuers bind a grant to them at the
+    /// login ([RFC 8707 §2.1](https://www.rfc-editor.org/rfc/rfc8707#section-2.1)).
+    pub fn add_target(&mut self, material: &BTreeMap<String, String>) {
+        for name in ["audience", "resource"] {
+            if let Some(value) = material.get(name) {
+                let parameter = self.parameters.entry(name.to_owned());
+                parameter.or_insert_with(|| value.clone());
+            }
+        }
+    }
+
     /// The name in a parameter's value `{NAME}`; `None` for plain text.
     pub fn placeholder(value: &str) -> Option<&str> {
         value.strip_prefix('{')?.strip_suffix('}')
     }
+}
+
+/// Whether `other` names the issuer whose metadata has `published`. Compares as text. For its endpoints of several
+/// tenants, Microsoft Entra publishes an issuer with `{tenantid}` in place of one segment.
+pub fn is_same_issuer(published: &str, other: &str) -> bool {
+    let Some((before, after)) = published.split_once("/{tenantid}/") else {
+        return published == other;
+    };
+    let tenant = other.strip_prefix(&format!("{before}/"));
+    let tenant = tenant.and_then(|rest| rest.strip_suffix(&format!("/{after}")));
+    before.contains("://") && tenant.is_some_and(|tenant| !tenant.contains('/'))
 }

@@ -8,7 +8,7 @@
 pub mod behavior;
 pub mod binding;
 pub mod catalog;
-mod connection;
+pub mod connection;
 pub mod google_file;
 pub mod login;
 pub mod refresh;

@@ -44,11 +44,12 @@ pub struct RouteInput {
 /// An attached provider with its credentials.
 #[derive(Clone, Debug)]
 pub struct AttachedInput {
-    /// As stored in the state.
+    /// As stored in the state. A connector also has the settings of the user's connection.
     pub provider: Arc<Provider>,
     /// The provider's profile, if it was imported. Otherwise it is a built-in one, or there is none.
     pub profile: Option<Arc<CustomProfile>>,
-    /// The provider's credentials, ordered by key; with a narrowing, the derived one alone.
+    /// The provider's credentials, ordered by key; with a narrowing, the derived one alone. For a connector, that
+    /// of the user's connection, or else its template.
     pub credentials: Vec<Arc<Credential>>,
     /// The terms on which the sandbox uses the provider.
     pub attachment: Attachment,
@@ -76,10 +77,18 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
         .filter_map(|id| state.providers.get(id))
         .map(|provider| {
             let attachment = sandbox.attachment(provider.id);
+            let credentials = match provider.connector {
+                Some(_) => Vec::from_iter(
+                    state
+                        .credential_for(provider, sandbox.user.as_ref())
+                        .cloned(),
+                ),
+                None => derived::granted(state, provider, attachment.narrowed.as_ref()),
+            };
             AttachedInput {
-                provider: Arc::clone(provider),
+                provider: with_settings_of_user(state, provider, &sandbox),
                 profile: custom_profile(state, provider),
-                credentials: derived::granted(state, provider, attachment.narrowed.as_ref()),
+                credentials,
                 attachment,
             }
         })
@@ -131,6 +140,11 @@ impl RouteInput {
     /// The route as a sandbox gets it: with a narrowing, it has the derived credential or none.
     fn for_sandbox(mut self, state: &State, sandbox: &Sandbox) -> Self {
         self.attachment = sandbox.attachment(self.provider.id);
+        if self.provider.connector.is_some() && self.credential.is_some() {
+            let user = sandbox.user.as_ref();
+            self.credential = state.credential_for(&self.provider, user).cloned();
+            self.provider = with_settings_of_user(state, &self.provider, sandbox);
+        }
         if let Some(narrowed) = &self.attachment.narrowed {
             let is_parent = self
                 .credential
@@ -161,6 +175,22 @@ impl Inputs {
             .filter(|end| *end > now)
             .min()
     }
+}
+
+/// A connector with the settings that the login of the sandbox's user has found; any other provider as it is.
+fn with_settings_of_user(
+    state: &State,
+    provider: &Arc<Provider>,
+    sandbox: &Sandbox,
+) -> Arc<Provider> {
+    let user = sandbox.user.as_ref();
+    let connection = user.and_then(|user| state.connection(provider.id, user));
+    let Some(connection) = connection.filter(|connection| !connection.config.is_empty()) else {
+        return Arc::clone(provider);
+    };
+    let mut merged = provider.as_ref().clone();
+    merged.config.extend(connection.config.clone());
+    Arc::new(merged)
 }
 
 fn custom_profile(state: &State, provider: &Provider) -> Option<Arc<CustomProfile>> {
@@ -204,6 +234,7 @@ impl Affected {
                 | Key::JoinToken(_)
                 | Key::Revocation(_)
                 | Key::Client(_)
+                | Key::Login(_)
                 | Key::Idempotency(_) => continue,
             };
         }
@@ -234,6 +265,9 @@ impl Affected {
         self.sandboxes.contains(&inputs.sandbox.id)
             || self.workspaces.contains(&inputs.sandbox.workspace)
             || inputs.providers().any(|p| self.providers.contains(&p.id))
+            || inputs
+                .credentials()
+                .any(|c| self.providers.contains(&c.id.provider))
             || inputs.providers().any(|p| self.is_profile_of(p))
     }
 }

@@ -179,7 +179,9 @@ impl Credential {
         let Some(refresh) = &self.refresh else {
             return false;
         };
-        let has_minted = self.value.iter().any(|v| v.position.0 > refresh.epoch.0);
+        // An idle connection has no value.
+        let has_minted = self.value.iter().any(|v| v.position.0 > refresh.epoch.0)
+            || (self.is_connection() && !refresh.is_logging_in());
         let is_minting = self.open_ticket().is_some_and(|t| t.epoch == refresh.epoch);
         let is_refused =
             refresh.health.verdict == Verdict::NeedsReauthorization && !refresh.is_restored();

@@ -218,13 +218,19 @@ fn variable(
 
 /// The name of a minted value in placeholders. It stays the same between mints, and changes with the configuration,
 /// the sandbox, the provider or the endpoints. `None` for a static value.
+///
+/// For a connector, only the sandbox and the connector count: a program gets its placeholder before the user's login.
 fn handle(
     sandbox: SandboxId,
     credential: &Credential,
     key: &CredentialKey,
     bindings: &[Binding],
 ) -> Option<String> {
-    let epoch = credential.refresh.as_ref()?.epoch;
+    let refresh = credential.refresh.as_ref()?;
+    let (provider, epoch, bindings) = match (&refresh.usage, refresh.connector()) {
+        (Some(_), connector) => (connector.unwrap_or(credential.id.provider), 0, &[][..]),
+        (None, _) => (credential.id.provider, refresh.epoch.0, bindings),
+    };
     let mut hash = Context::new(&SHA256);
     let mut part = |bytes: &[u8]| {
         hash.update(&(bytes.len() as u64).to_le_bytes());
@@ -232,9 +238,9 @@ fn handle(
     };
     part(b"evermint-credential-handle-v1");
     part(sandbox.to_string().as_bytes());
-    part(credential.id.provider.to_string().as_bytes());
+    part(provider.to_string().as_bytes());
     part(key.as_str().as_bytes());
-    part(epoch.0.to_string().as_bytes());
+    part(epoch.to_string().as_bytes());
     let mut endpoints: Vec<(String, u16, &str)> = bindings
         .iter()
         .map(|binding| {

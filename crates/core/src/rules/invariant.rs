@@ -40,6 +40,7 @@ pub fn check(state: &State) -> Result<(), Violation> {
     names_are_given_once(state)?;
     revocations_come_to_an_end(state)?;
     g17_narrowed_users_get_derived_credentials(state)?;
+    connections_belong_to_connectors(state)?;
     for credential in state.credentials.values() {
         g1_the_ticket_is_the_newest_attempt(credential)?;
         values_are_of_their_time(state, credential)?;
@@ -228,7 +229,7 @@ fn g1_g3_tickets_are_fenced(was: &Credential, is: &Credential) -> Result<(), Vio
     if is.attempt > was.attempt && matches!(was.phase, Phase::Ticketed(_)) {
         return violated("G1 one ticket", format!("{}: ticket replaced", is.id));
     }
-    let is_ended = is.refresh.is_none() || is.id.key.is_derived();
+    let is_ended = is.refresh.is_none() || is.id.key.is_derived() || is.is_connection();
     let revoked = is.value.is_none() && is_ended && was.refresh.is_some();
     let same = is_same_value(was.value.as_ref(), is.value.as_ref());
     if is.generation == was.generation && !same && !revoked {
@@ -284,6 +285,26 @@ fn g17_narrowed_users_get_derived_credentials(state: &State) -> Result<(), Viola
                     format!("sandbox {} lacks {}", sandbox.id, narrowed.key),
                 );
             }
+        }
+    }
+    Ok(())
+}
+
+/// Each connection has a connector and is the only one of its user, and a template is never minted.
+fn connections_belong_to_connectors(state: &State) -> Result<(), Violation> {
+    let promise = "connections belong to connectors";
+    for provider in state.providers.values().filter(|p| !p.is_plain()) {
+        let credential = state.sole_credential(provider);
+        let holds = credential.is_some_and(|credential| match &provider.connection {
+            None => credential.is_template() && credential.attempt.0 == 0,
+            Some(connection) => {
+                credential.connector() == Some(connection.connector)
+                    && state.template_of(credential).is_some()
+                    && state.connection(connection.connector, &connection.user) == Some(provider)
+            }
+        });
+        if !holds {
+            return violated(promise, format!("provider {}", provider.id));
         }
     }
     Ok(())

@@ -8,8 +8,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::connector::Usage;
 use crate::credential::{LearnedExpiry, Refresh};
 use crate::mint::SealedMint;
+use crate::spent::REFRESH_TOKEN;
 use crate::time::UnixMs;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -52,6 +54,9 @@ pub fn expiries(refresh: &Refresh) -> BTreeMap<String, UnixMs> {
     let learned = refresh.learned_expiries.iter();
     let learned = learned.map(|(name, expiry)| (name.clone(), expiry.at));
     let mut expiries = refresh.config.material_ends.clone();
+    if let Some(Usage::Connection { login_ends_at, .. }) = refresh.usage.as_deref() {
+        expiries.extend(login_ends_at.map(|end| (REFRESH_TOKEN.to_owned(), end)));
+    }
     expiries.extend(learned);
     expiries
 }

@@ -72,6 +72,16 @@ pub fn due_after_ms(
         .min(lifetime_ms)
 }
 
+/// The time in milliseconds after which a connection that nobody reads is minted: `keep_alive_ms`, less a jitter of up
+/// to a tenth.
+pub fn keep_alive_after_ms(
+    credential: &CredentialId,
+    generation: Generation,
+    keep_alive_ms: u64,
+) -> u64 {
+    keep_alive_ms - jitter(credential, ("keep-alive", generation.0), keep_alive_ms / 10)
+}
+
 /// Minimum time between mints that sandboxes request: a quarter of the value's lifetime, and at least one
 /// minute. So a malicious sandbox can cause at most four mints per lifetime.
 pub fn early_gap(lifetime: Option<Duration>) -> Duration {

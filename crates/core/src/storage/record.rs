@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster_ca::JoinTokenId;
+use crate::connector::login::LoginId;
 use crate::id::{
     ClientId, CredentialId, Name, ProfileId, ProviderId, ReplicaId, RequestId, SandboxId, ShardId,
     SigningKeyId, Workspace,
@@ -43,6 +44,7 @@ pub enum Key {
     Revocation(RevocationId),
     Client(ClientId),
     Idempotency(IdempotencyId),
+    Login(LoginId),
 }
 
 impl Key {

@@ -21,6 +21,7 @@ fn create(n: u128, ttl_ms: Option<u64>) -> Command {
         providers: Vec::new(),
         identity: None,
         ttl_ms,
+        user: None,
     })
 }
 

@@ -50,6 +50,7 @@ fn sandbox(id: SandboxId, providers: &[u128]) -> Command {
         providers: providers.iter().map(|p| ProviderId(*p)).collect(),
         identity: None,
         ttl_ms: None,
+        user: None,
     })
 }
 

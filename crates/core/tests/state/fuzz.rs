@@ -37,6 +37,7 @@ fn world() -> World {
         providers: vec![ProviderId(1)],
         identity: None,
         ttl_ms: None,
+        user: None,
     }));
     world.done(Command::ImportProfiles(ImportProfiles {
         scope: Scope::Platform,

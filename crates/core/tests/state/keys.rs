@@ -260,6 +260,7 @@ fn kind(key: &Key) -> usize {
         Key::Revocation(_) => 15,
         Key::Client(_) => 16,
         Key::Idempotency(_) => 17,
+        Key::Login(_) => 18,
     }
 }
 
@@ -311,6 +312,7 @@ fn full() -> World {
         providers: vec![ProviderId(1)],
         identity: None,
         ttl_ms: None,
+        user: None,
     }));
     w.done(Command::AddSigningKey(AddSigningKey {
         id: SigningKeyId(1),
@@ -339,6 +341,7 @@ fn full() -> World {
         request: 1,
         attempt: 1,
     }));
+    w.done(crate::connectors::create_login(1, w.state.meta.clock));
     w
 }
 
@@ -346,7 +349,7 @@ fn full() -> World {
 fn every_secret_of_the_state_is_found_and_sealed_anew() {
     let mut w = full();
     let kinds: BTreeSet<usize> = w.state.keys().map(|key| kind(&key)).collect();
-    assert_eq!(kinds, (0..=17).collect(), "one record of each kind");
+    assert_eq!(kinds, (0..=18).collect(), "one record of each kind");
     let stored = |w: &World| -> usize {
         let in_record = |bytes: Vec<u8>| {
             let windows = bytes.windows(SECRET.len());

@@ -4,6 +4,7 @@
 mod admission;
 mod clients;
 mod clock;
+mod connectors;
 mod derived;
 mod early;
 mod environment;

@@ -55,6 +55,7 @@ fn create_sandbox(id: u128, providers: &[u128]) -> Command {
         providers: providers.iter().map(|p| ProviderId(*p)).collect(),
         identity: None,
         ttl_ms: None,
+        user: None,
     })
 }
 

@@ -181,6 +181,7 @@ fn an_output_takes_no_name_that_is_given_already() {
             providers: providers.iter().map(|p| ProviderId(*p)).collect(),
             identity: None,
             ttl_ms: None,
+            user: None,
         })
     };
     let taken = |by: &str| {

@@ -125,6 +125,7 @@ fn bundles_grow_newer_with_the_profile_that_counts() {
         providers: vec![ProviderId(1)],
         identity: None,
         ttl_ms: None,
+        user: None,
     }));
     let generation = |w: &World| bundle::inputs(&w.state, SandboxId(1)).unwrap().generation;
     let mut check = |command: Command, grows: bool| {

@@ -266,6 +266,7 @@ fn command(world: &World, step: &Step) -> Option<Command> {
             providers: vec![ProviderId(1)],
             identity: None,
             ttl_ms: None,
+            user: None,
         }),
         Step::Attach(s, p) => Command::AttachProvider(AttachProvider {
             sandbox: SandboxId(u128::from(*s)),

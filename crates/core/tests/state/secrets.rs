@@ -17,6 +17,7 @@ fn a_panic_does_not_print_secrets() {
         material_lifetimes: BTreeMap::new(),
         scopes: None,
         excess: None,
+        settings: Default::default(),
     };
     let (alone, within): (Result<(), _>, Result<(), _>) = (Err(secret()), Err(minted));
     let panics: [Box<dyn FnOnce() + UnwindSafe>; 2] = [

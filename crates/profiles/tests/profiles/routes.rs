@@ -257,6 +257,8 @@ fn calls_carry_a_credential_that_goes_into_a_request() {
         touched: Position(0),
         labels: Default::default(),
         set: String::new(),
+        connector: None,
+        connection: None,
     };
     let both = of(&[signing, bearer]);
     assert_eq!(bedrock.credential_of_calls(&both), Ok(Some(bearer)));

@@ -267,6 +267,7 @@ mod tests {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 excess: None,
+                settings: Default::default(),
             },
         }))
     }

@@ -10,6 +10,7 @@ use imbl::OrdMap;
 
 use crate::apply::Tx;
 use crate::change::RESTORED;
+use crate::connector::Usage;
 use crate::credential::{Credential, Doubt, Health, Phase, Prospect, Settled, TicketEnd, Verdict};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
 use crate::state::{Replica, State};
@@ -58,6 +59,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
     let replica = tx.only_replica(restart);
     // Some of them may have been used since.
     tx.state.join_tokens = OrdMap::new();
+    tx.state.logins = OrdMap::new();
     let credentials: Vec<_> = tx.state.credentials.values().cloned().collect();
     let stopped = credentials
         .iter()
@@ -122,6 +124,7 @@ impl Tx<'_> {
         let may_be_spent = credential.refresh.as_mut().filter(|refresh| {
             refresh.config.strategy.consumes_material()
                 && refresh.config.narrowing.is_none()
+                && refresh.usage.as_deref() != Some(&Usage::Template)
                 && refresh.config.replay != ReplayPolicy::Safe
                 && !refresh.health.is_final
         });

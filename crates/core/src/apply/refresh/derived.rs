@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{drop_doubt, make_due};
-use crate::apply::Tx;
 use crate::apply::provider::check_count;
+use crate::apply::{Tx, connector};
 use crate::attachment::{NARROWINGS_MAX, Narrowed};
 use crate::audit::MintEnd;
 use crate::command::{CommitMint, ConfigureRefresh, Done, FailMint, Kind, Outcome, Refusal};
@@ -31,6 +31,10 @@ impl Tx<'_> {
         let key = wanted.key.base();
         let parent = self.credential(&CredentialId { provider, key })?;
         let refresh = parent.refresh.as_ref().ok_or(Refusal::NoRefresh)?;
+        if refresh.usage.is_some() {
+            let rule = "its tokens cannot be narrowed";
+            return Err(connector::refusal(&self.provider(provider)?, rule));
+        }
         if refresh.config.strategy != wanted.narrowing.strategy {
             return Err(Refusal::EpochMismatch);
         }

@@ -119,6 +119,7 @@ impl Tx<'_> {
             unrecorded: old.map_or(0, |r| r.unrecorded),
             spent: old.and_then(|r| Some(r.spent.as_ref()?.inherited())),
             changes: None,
+            usage: None,
         }
     }
 

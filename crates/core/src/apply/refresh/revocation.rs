@@ -293,7 +293,7 @@ impl Tx<'_> {
     }
 
     /// Creates the revocation of a credential's grant; `None` if its issuer does not support it.
-    fn of_grant(&self, credential: &Credential) -> Option<Revocation> {
+    pub(crate) fn of_grant(&self, credential: &Credential) -> Option<Revocation> {
         let refresh = credential.refresh.as_ref()?;
         if refresh.config.revoke_url.is_empty() {
             return None;
@@ -421,7 +421,7 @@ impl Tx<'_> {
         }
     }
 
-    fn check_room(&self, more: usize) -> Result<(), Refusal> {
+    pub(crate) fn check_room(&self, more: usize) -> Result<(), Refusal> {
         let open = self.state.revocations.values();
         let open = open.filter(|r| r.work().is_some() && !r.id.credential.key.is_derived());
         let open = open.count();

@@ -273,6 +273,7 @@ impl World {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 excess: None,
+                settings: Default::default(),
             },
         })
     }

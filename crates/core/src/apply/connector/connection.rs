@@ -1,0 +1,238 @@
+//! The beginning and the end of connections.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::refusal;
+use crate::apply::provider::check_count;
+use crate::apply::refresh::drop_doubt;
+use crate::apply::{Tx, changed};
+use crate::change::Trial;
+use crate::command::{
+    ConfigureRefresh, Connect, DeleteConnection, Done, ImportConnections, Kind, NewRefresh,
+    Outcome, Refusal,
+};
+use crate::connector::{BATCH_MAX, Connection, Usage, UserId};
+use crate::credential::{Credential, Reason, Refresh, RefreshConfig};
+use crate::id::ProviderId;
+use crate::provider::Provider;
+use crate::record::Key;
+use crate::revocation::Stage;
+use crate::spent::REFRESH_TOKEN;
+use crate::time::UnixMs;
+
+impl Tx<'_> {
+    pub(crate) fn connect(&mut self, command: &Connect) -> Outcome {
+        let connector = self.connector(command.connector)?;
+        let template = self.template_config(&connector)?;
+        let client = |config: &RefreshConfig| config.material.get("client_id").cloned();
+        if client(&template) != client(&command.refresh.config) {
+            let rule = "it has got another client since the login began; log in again";
+            return Err(refusal(&connector, rule));
+        }
+        let known = self.state.connection(connector.id, &command.user).cloned();
+        let (mut provider, mut credential) = match (known, command.is_new) {
+            (None, true) if !self.state.providers.contains_key(&command.id) => {
+                self.new_connection(&connector, command.id, &command.user)?
+            }
+            (Some(known), false) if known.id == command.id => {
+                (known.as_ref().clone(), self.sole_credential(&known)?)
+            }
+            (Some(_), _) => return Err(Refusal::AlreadyExists(Kind::Connection)),
+            (None, _) => return Err(Refusal::NotFound(Kind::Connection)),
+        };
+        if credential.is_on_trial() {
+            return Err(Refusal::TicketOutstanding);
+        }
+        let ends_at = command.login_ends_at;
+        let next = self.user_refresh(&connector, &credential, command.refresh.clone(), ends_at);
+        let epoch = next.epoch;
+        let is_working = credential.has_working_grant();
+        match credential.refresh.as_mut().filter(|_| is_working) {
+            Some(refresh) => {
+                let changes = refresh.change_at(self.stamp.position);
+                changes.rejected = None;
+                changes.trial = Some(Box::new(Trial {
+                    refresh: next,
+                    token: None,
+                    doubt: None,
+                }));
+            }
+            None => {
+                drop_doubt(&mut credential);
+                credential.refresh = Some(next);
+                credential.value = None;
+                credential.touched = self.stamp.position;
+            }
+        }
+        provider.version += 1;
+        self.audit_routine_change("connect", described(&provider));
+        self.put_provider(provider);
+        self.put_credential(credential);
+        if command.is_new {
+            self.touch_sandboxes(connector.id, &BTreeSet::from([&command.user]));
+        }
+        Ok(Done::Configured(epoch))
+    }
+
+    pub(crate) fn import_connections(&mut self, command: &ImportConnections) -> Outcome {
+        let connector = self.connector(command.connector)?;
+        check_count("grants", command.grants.len(), BATCH_MAX)?;
+        let template = self.template_config(&connector)?;
+        let mut users = BTreeSet::new();
+        for grant in &command.grants {
+            let is_known = self.state.connection(connector.id, &grant.user).is_some();
+            if is_known || self.state.providers.contains_key(&grant.id) {
+                continue;
+            }
+            let (mut provider, mut credential) =
+                self.new_connection(&connector, grant.id, &grant.user)?;
+            provider.config.clone_from(&grant.settings);
+            let token = (REFRESH_TOKEN.to_owned(), grant.refresh_token.clone());
+            let new = NewRefresh {
+                config: grant.config.as_deref().unwrap_or(&template).clone(),
+                material: BTreeMap::from([token]),
+            };
+            let mut refresh = self.user_refresh(&connector, &credential, new, None);
+            let used_at = self.stamp.at.minus(Duration::from_millis(grant.unused_ms));
+            refresh.due_at = self.keep_alive_at(&credential, &refresh, used_at);
+            credential.refresh = Some(refresh);
+            self.put_provider(provider);
+            self.put_credential(credential);
+            users.insert(&grant.user);
+        }
+        if !users.is_empty() {
+            self.touch_sandboxes(connector.id, &users);
+            let (workspace, name, count) = (&connector.workspace, &connector.name, users.len());
+            let object = format_args!("{workspace}/{name} users={count}");
+            self.audit_change("import-connections", object);
+        }
+        let count = u32::try_from(users.len()).unwrap_or(u32::MAX);
+        Ok(Done::Imported(count))
+    }
+
+    pub(crate) fn delete_connection(&mut self, command: &DeleteConnection) -> Outcome {
+        let provider = self.state.providers.get(&command.id).cloned();
+        let Some((provider, connection)) = provider.and_then(|provider| {
+            let connection = provider.connection.clone()?;
+            Some((provider, connection))
+        }) else {
+            return changed(false);
+        };
+        let credential = self.sole_credential(&provider)?;
+        let template = self.template_config(&self.connector(connection.connector)?)?;
+        if let Some(mut revocation) = self.of_grant(&credential) {
+            self.check_room(1)?;
+            if let Stage::Open(work) = &mut revocation.stage {
+                work.config = work.config.following(&template);
+                work.material.extend(command.material.clone());
+            }
+            self.put_revocation(revocation);
+        }
+        self.require_log_purge();
+        self.remove_credential(&credential.id);
+        self.touched.insert(Key::Provider(provider.id));
+        self.state.providers.remove(&provider.id);
+        let user = (connection.connector, connection.user.clone());
+        self.state.connections.remove(&user);
+        self.touch_sandboxes(connection.connector, &BTreeSet::from([&connection.user]));
+        self.audit_routine_change("delete-connection", described(&provider));
+        changed(true)
+    }
+
+    fn template_config(&self, connector: &Provider) -> Result<Arc<RefreshConfig>, Refusal> {
+        let refresh = self.sole_credential(connector)?.refresh;
+        Ok(refresh.ok_or(Refusal::NoRefresh)?.config)
+    }
+
+    /// A connection whose credential has no refresh yet.
+    fn new_connection(
+        &self,
+        connector: &Provider,
+        id: ProviderId,
+        user: &UserId,
+    ) -> Result<(Provider, Credential), Refusal> {
+        let provider = Provider {
+            id,
+            workspace: connector.workspace.clone(),
+            name: connector.name.clone(),
+            kind: connector.kind.clone(),
+            config: BTreeMap::new(),
+            credentials: connector.credentials.clone(),
+            version: 1,
+            created_at: self.date(),
+            touched: self.stamp.position,
+            labels: BTreeMap::new(),
+            connector: None,
+            connection: Some(Box::new(Connection {
+                connector: connector.id,
+                user: user.clone(),
+                connected_at: self.date(),
+            })),
+            set: String::new(),
+        };
+        let key = connector.credentials.first();
+        let key = key.ok_or(Refusal::NotFound(Kind::Credential))?;
+        let credential = self.blank_credential(&provider, key);
+        Ok((provider, credential))
+    }
+
+    /// The refresh of a connection, which is due at once.
+    fn user_refresh(
+        &self,
+        connector: &Provider,
+        credential: &Credential,
+        NewRefresh {
+            mut config,
+            material,
+        }: NewRefresh,
+        login_ends_at: Option<UnixMs>,
+    ) -> Refresh {
+        // The ends of the app's secrets are a matter of the connector.
+        config.material_ends.clear();
+        let configure = ConfigureRefresh {
+            credential: credential.id.clone(),
+            config,
+            material,
+            expires_at: None,
+        };
+        let due = (self.stamp.at, Reason::First);
+        Refresh {
+            usage: Some(Box::new(Usage::Connection {
+                connector: connector.id,
+                login_ends_at,
+            })),
+            ..self.new_refresh(&configure, None, due)
+        }
+    }
+
+    /// Records that the sandboxes of these users get another credential from the connector. Takes time for all
+    /// sandboxes.
+    fn touch_sandboxes(&mut self, connector: ProviderId, users: &BTreeSet<&UserId>) {
+        let affected = self.state.sandboxes.values().filter(|sandbox| {
+            sandbox
+                .user
+                .as_ref()
+                .is_some_and(|user| users.contains(user))
+                && sandbox.providers.contains(&connector)
+        });
+        let affected: Vec<_> = affected.map(|sandbox| sandbox.as_ref().clone()).collect();
+        for mut sandbox in affected {
+            sandbox.touched = self.stamp.position;
+            self.put_sandbox(sandbox);
+        }
+    }
+}
+
+/// A connection in audit records. Those of its mints have only its id.
+fn described(connection: &Provider) -> String {
+    let Provider {
+        workspace,
+        name,
+        id,
+        ..
+    } = connection;
+    let user = connection.user().map_or("", UserId::as_str);
+    format!("{workspace}/{name} {id} user={user}")
+}

@@ -1,0 +1,121 @@
+//! When connections are minted: for a reader, and to keep the login alive.
+
+use std::time::Duration;
+
+use crate::apply::provider::check_count;
+use crate::apply::refresh::make_due;
+use crate::apply::{Tx, changed};
+use crate::command::{DropExpiredTokens, MintOnDemand, Outcome, UpdateConnector};
+use crate::connector::BATCH_MAX;
+use crate::credential::{Credential, Phase, Reason, Refresh, Verdict};
+use crate::refresh::keep_alive_after_ms;
+use crate::time::{UnixMs, millis};
+
+impl Tx<'_> {
+    /// The gateway has decided that it is time: its clock can be ahead of the stamp.
+    pub(crate) fn mint_on_demand(&mut self, command: &MintOnDemand) -> Outcome {
+        let mut credential = self.credential(&command.credential)?;
+        let is_wanted =
+            credential.generation == command.generation && credential.wanted_from().is_some();
+        let now = self.stamp.at;
+        let refresh = credential.refresh.as_mut();
+        let Some(refresh) = refresh.filter(|refresh| is_wanted && now < refresh.due_at) else {
+            return changed(false);
+        };
+        refresh.due_at = now;
+        self.put_credential(credential);
+        changed(true)
+    }
+
+    pub(crate) fn drop_expired_tokens(&mut self, command: &DropExpiredTokens) -> Outcome {
+        check_count("connections", command.credentials.len(), BATCH_MAX)?;
+        let (now, mut is_changed) = (self.stamp.at, false);
+        for id in &command.credentials {
+            if let Ok(mut credential) = self.credential(id)
+                && credential.is_connection()
+                && credential.value.take_if(|v| v.is_expired(now)).is_some()
+            {
+                credential.touched = self.stamp.position;
+                self.put_credential(credential);
+                is_changed = true;
+            }
+        }
+        changed(is_changed)
+    }
+
+    /// Lets a connection that has minted follow its connector, and rest until its keep-alive.
+    pub(crate) fn rest(&self, credential: &Credential, refresh: &mut Refresh, used_at: UnixMs) {
+        let template = refresh.connector().and_then(|connector| {
+            let connector = self.state.providers.get(&connector)?;
+            self.state.sole_credential(connector)?.refresh.as_ref()
+        });
+        let Some(template) = template else {
+            return;
+        };
+        refresh.config = refresh.config.following(&template.config).interned();
+        if refresh.due_reason != Reason::Rotate {
+            let earliest = self.stamp.at + Duration::from_millis(self.settings().backoff_base_ms);
+            refresh.due_at = earliest.max(self.keep_alive_at(credential, refresh, used_at));
+        }
+    }
+
+    /// When a refresh token that the issuer has seen at `used_at` is used again: by the connector's interval, or after
+    /// three quarters of a lifetime that the issuer has named and that mints extend.
+    pub(super) fn keep_alive_at(
+        &self,
+        credential: &Credential,
+        refresh: &Refresh,
+        used_at: UnixMs,
+    ) -> UnixMs {
+        let provider = refresh
+            .connector()
+            .and_then(|id| self.state.providers.get(&id));
+        let connector = provider.and_then(|provider| provider.connector.as_ref());
+        let usual = connector.map_or(0, |connector| connector.keep_alive_ms);
+        let date = self.state.date(used_at);
+        let sliding = refresh.learned_expiries.values();
+        let sliding = sliding.filter(|expiry| !expiry.is_fixed && expiry.at > date);
+        let lifetimes = sliding.map(|expiry| millis(expiry.at.since(date)) / 4 * 3);
+        let least = lifetimes.fold(usual, u64::min);
+        let after = keep_alive_after_ms(&credential.id, credential.generation, least);
+        used_at + Duration::from_millis(after)
+    }
+
+    /// Passes a change of a connector on to the connections that wait for it. Takes time for all credentials.
+    pub(super) fn reschedule_connections(&mut self, command: &UpdateConnector, is_sooner: bool) {
+        let credentials = self.state.credentials.clone();
+        for known in credentials.values() {
+            let refresh = known.refresh.as_ref();
+            let Some(old) = refresh.filter(|r| r.connector() == Some(command.id)) else {
+                continue;
+            };
+            let used_at = old.last_mint_at.unwrap_or(old.health.since);
+            let may_be_repaired =
+                command.template.is_some() && old.health.verdict == Verdict::Misconfigured;
+            let is_resumed = command.resume && old.is_restored();
+            let is_resting = known.phase == Phase::Idle && old.failures == 0;
+            let sooner = (is_sooner && is_resting && !old.health.is_final)
+                .then(|| self.keep_alive_at(known, old, used_at))
+                .filter(|at| *at < old.due_at);
+            if !may_be_repaired && !is_resumed && sooner.is_none() {
+                continue;
+            }
+            let mut refresh = old.clone();
+            if may_be_repaired {
+                make_due(&mut refresh, self.stamp.at);
+            }
+            if is_resumed {
+                let verdict = match refresh.last_mint_at {
+                    Some(_) => Verdict::Fresh,
+                    None => Verdict::Pending,
+                };
+                refresh.health = self.health(verdict, String::new(), String::new());
+            }
+            refresh.due_at = sooner.unwrap_or(refresh.due_at);
+            self.put_credential(Credential {
+                refresh: Some(refresh),
+                ..known.as_ref().clone()
+            });
+        }
+    }
+}

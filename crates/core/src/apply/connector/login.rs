@@ -1,0 +1,91 @@
+//! [Hosted logins](crate::connector::login).
+
+use std::sync::Arc;
+
+use crate::apply::Tx;
+use crate::apply::provider::check_count;
+use crate::command::{AdvanceLogin, CreateLogin, Done, Kind, Outcome, Refusal};
+use crate::connector::login::{LOGIN_VALUES, LOGINS_MAX, Login, LoginStage};
+use crate::credential::{Credential, Refresh};
+use crate::mint::SealedMint;
+use crate::record::Key;
+
+/// Maximum number of expired logins that one command removes, to limit its duration.
+const EXPIRIES_MAX: usize = 128;
+
+impl Tx<'_> {
+    pub(crate) fn create_login(&mut self, CreateLogin { login, user }: &CreateLogin) -> Outcome {
+        let (logins, now) = (self.state.logins.clone(), self.stamp.at);
+        if logins.contains_key(&login.id) {
+            return Err(Refusal::AlreadyExists(Kind::Login));
+        }
+        if logins.len() >= LOGINS_MAX {
+            let others = logins.values().filter(|other| {
+                other.workspace == login.workspace && !other.id.has_expired(other.stage, now)
+            });
+            check_count("unfinished logins", others.count() + 1, LOGINS_MAX)?;
+        }
+        let expired = logins.keys().take(EXPIRIES_MAX);
+        for id in expired.take_while(|id| id.has_expired(LoginStage::Returned, now)) {
+            self.state.logins.remove(id);
+            self.touched.insert(Key::Login(*id));
+        }
+        let user = user.as_ref().map(|user| format!(" user={user}"));
+        let (workspace, target, user) = (&login.workspace, &login.target, user.unwrap_or_default());
+        self.audit_routine_change("create-link", format_args!("{workspace}/{target}{user}"));
+        self.put_login(login.clone());
+        Ok(Done::Ok)
+    }
+
+    pub(crate) fn advance_login(&mut self, command: &AdvanceLogin) -> Outcome {
+        let AdvanceLogin { id, from, .. } = *command;
+        let login = self.state.logins.get(&id).cloned();
+        let login = login.filter(|l| l.stage == from && !id.has_expired(from, self.stamp.at));
+        let login = login.ok_or(Refusal::NotFound(Kind::Login))?;
+        let next = match from {
+            LoginStage::Created => Some(LoginStage::Opened),
+            LoginStage::Opened => Some(LoginStage::Returned),
+            LoginStage::Returned => None,
+        };
+        match next.zip(command.sealed.as_ref()) {
+            Some((stage, sealed)) => self.put_login(Login {
+                stage,
+                sealed: sealed.to_vec(),
+                ..login.as_ref().clone()
+            }),
+            None => {
+                self.state.logins.remove(&id);
+                self.touched.insert(Key::Login(id));
+            }
+        }
+        Ok(Done::Ok)
+    }
+
+    /// Stores what the mint of a login's code has found in the provider. Does nothing for another mint.
+    pub(crate) fn finish_login(
+        &mut self,
+        credential: &Credential,
+        refresh: &mut Refresh,
+        mint: &SealedMint,
+    ) {
+        if !refresh.is_logging_in() {
+            return;
+        }
+        refresh.material.retain(|name, _| name != LOGIN_VALUES);
+        let Ok(mut provider) = self.provider(credential.id.provider) else {
+            return;
+        };
+        provider.config.extend(mint.settings.clone());
+        if let Some(connection) = &mut provider.connection {
+            connection.connected_at = self.date();
+        }
+        provider.version += 1;
+        provider.touched = self.stamp.position;
+        self.put_provider(provider);
+    }
+
+    fn put_login(&mut self, login: Login) {
+        self.touched.insert(Key::Login(login.id));
+        self.state.logins.insert(login.id, Arc::new(login));
+    }
+}

@@ -1,0 +1,106 @@
+//! [Connectors](crate::connector). `connection` has the grants of their users, `demand` the times of their mints, and
+//! `login` the steps of hosted logins.
+
+mod connection;
+mod demand;
+mod login;
+
+use std::sync::Arc;
+
+use super::provider::check_count;
+use super::{Tx, check_version};
+use crate::command::{CreateConnector, Done, Kind, Outcome, Refusal, UpdateConnector};
+use crate::connector::{RETURN_TO_MAX, Usage};
+use crate::credential::{Credential, RefreshConfig};
+use crate::id::ProviderId;
+use crate::provider::{Provider, limit};
+
+impl Tx<'_> {
+    pub(super) fn create_connector(&mut self, command: &CreateConnector) -> Outcome {
+        let new = &command.provider;
+        if new.refreshes.len() != 1 || !new.credentials.is_empty() {
+            return Err(Refusal::NoRefresh);
+        }
+        let addresses = command.connector.return_to.len();
+        check_count("return addresses", addresses, RETURN_TO_MAX)?;
+        let done = self.create_provider_as("create-connector", new)?;
+        let mut provider = self.provider(new.id)?;
+        let mut template = self.sole_credential(&provider)?;
+        if let Some(refresh) = &mut template.refresh {
+            refresh.usage = Some(Box::new(Usage::Template));
+        }
+        provider.connector = Some(Box::new(command.connector.clone()));
+        self.put_provider(provider);
+        self.put_credential(template);
+        Ok(done)
+    }
+
+    pub(super) fn update_connector(&mut self, command: &UpdateConnector) -> Outcome {
+        let mut provider = self.connector(command.id)?;
+        let expected = Some(command.expected_version);
+        check_version(Kind::Connector, provider.version, expected)?;
+        check_count("config entries", command.config.len(), limit::CONFIG)?;
+        let addresses = command.connector.return_to.len();
+        check_count("return addresses", addresses, RETURN_TO_MAX)?;
+        if let Some(new) = &command.template {
+            let mut template = self.sole_credential(&provider)?;
+            let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+            let has_users = self.state.connections_of(provider.id, "").next().is_some();
+            if has_users && !is_same_client(&refresh.config, &new.config) {
+                return Err(refusal(
+                    &provider,
+                    "its connections belong to its client id and its token endpoint, so these cannot change; create another connector",
+                ));
+            }
+            refresh.config = new.config.clone().interned();
+            refresh.material = new.material.clone().into();
+            self.require_log_purge();
+            self.put_credential(template);
+        }
+        let old = provider
+            .connector
+            .replace(Box::new(command.connector.clone()));
+        let is_sooner = old.is_some_and(|old| command.connector.keep_alive_ms < old.keep_alive_ms);
+        provider.config.clone_from(&command.config);
+        provider.version += 1;
+        provider.touched = self.stamp.position;
+        let version = provider.version;
+        let name = match command.resume {
+            true => "resume-connector",
+            false => "update-connector",
+        };
+        self.audit_change(
+            name,
+            format_args!("{}/{}", provider.workspace, provider.name),
+        );
+        self.put_provider(provider);
+        if command.template.is_some() || command.resume || is_sooner {
+            self.reschedule_connections(command, is_sooner);
+        }
+        Ok(Done::Version(version))
+    }
+
+    fn connector(&self, id: ProviderId) -> Result<Provider, Refusal> {
+        let provider = self.provider(id).ok().filter(|p| p.connector.is_some());
+        provider.ok_or(Refusal::NotFound(Kind::Connector))
+    }
+
+    fn sole_credential(&self, provider: &Provider) -> Result<Credential, Refusal> {
+        let credential = self.state.sole_credential(provider).map(Arc::as_ref);
+        let credential = credential.cloned();
+        credential.ok_or(Refusal::NotFound(Kind::Credential))
+    }
+}
+
+/// The refusal of a command that breaks a rule of connectors.
+pub(super) fn refusal(connector: &Provider, rule: &str) -> Refusal {
+    Refusal::Connector {
+        name: connector.name.clone(),
+        rule: rule.to_owned(),
+    }
+}
+
+/// Whether the grants of `old` can be refreshed with `new`.
+fn is_same_client(old: &RefreshConfig, new: &RefreshConfig) -> bool {
+    old.token_url == new.token_url && old.material.get("client_id") == new.material.get("client_id")
+}

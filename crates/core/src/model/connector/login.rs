@@ -1,0 +1,78 @@
+//! Logins on the pages that the cluster hosts. Each step can run on another replica, and is taken once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Name, Workspace};
+use crate::profile::connection::WantedValue;
+use crate::time::UnixMs;
+
+/// How long a login may take after the end of its link.
+pub const LOGIN_TIME: Duration = Duration::from_secs(900);
+
+/// Maximum number of unfinished logins of one workspace.
+pub const LOGINS_MAX: usize = 20_000;
+
+/// Marks an authorization code in the place of a refresh token. The parameters of its token request follow as a form.
+pub const CODE: &str = "authorization-code?";
+
+/// The name of the [`LoginValues`] in the secret material. Only a refresh that has them sends a code, and no strategy
+/// takes them from an operator. The commit of its first mint removes them.
+pub const LOGIN_VALUES: &str = "login_values";
+
+/// Identifies a login. Ids are ordered by the ends of their links.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct LoginId {
+    /// The link can be opened until this time of the cluster clock.
+    pub link_ends_at: UnixMs,
+    /// Distinguishes logins. It is no secret.
+    pub random: u64,
+}
+
+impl LoginId {
+    /// Whether no step can follow `stage` at `now`.
+    pub fn has_expired(self, stage: LoginStage, now: UnixMs) -> bool {
+        match stage {
+            LoginStage::Created => self.link_ends_at <= now,
+            LoginStage::Opened | LoginStage::Returned => self.link_ends_at + LOGIN_TIME <= now,
+        }
+    }
+}
+
+/// A login that has not been confirmed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The unique id.
+    pub id: LoginId,
+    /// The workspace of its target.
+    pub workspace: Workspace,
+    /// The name of the connector or the provider.
+    pub target: Name,
+    /// The last step that was taken.
+    pub stage: LoginStage,
+    /// Everything else, encrypted with the secret of the next step. The cluster does not store that secret.
+    #[serde(with = "serde_bytes")]
+    pub sealed: Vec<u8>,
+}
+
+/// The steps of a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LoginStage {
+    /// The link exists.
+    Created,
+    /// A browser has opened it.
+    Opened,
+    /// The issuer has sent that browser back with a code.
+    Returned,
+}
+
+/// What the mint of a code finds out about the connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginValues {
+    /// The settings from the issuer's redirect.
+    pub known: BTreeMap<String, String>,
+    /// The values in the issuer's other answers.
+    pub wanted: Vec<WantedValue>,
+}

@@ -1,0 +1,106 @@
+//! Connectors: one OAuth app, and the grants of its users.
+//!
+//! Both are providers. The one credential of a *connector* is a template: it has the app's configuration and secrets,
+//! and is never minted. A *connection* has the name of its connector and one ordinary credential, whose only material
+//! is the user's refresh token. It is due when the issuer needs a sign of life, and a reader brings that forward.
+
+pub mod login;
+mod queries;
+
+use std::str::FromStr;
+use std::sync::Arc;
+
+use derive_more::Display;
+use serde::{Deserialize, Serialize};
+
+use crate::id::ProviderId;
+use crate::time::UnixMs;
+
+/// Maximum number of return addresses of a connector.
+pub const RETURN_TO_MAX: usize = 32;
+
+/// Maximum number of connections in one command.
+pub const BATCH_MAX: usize = 500;
+
+/// The public material with the scopes of a login, which belong to its grant.
+pub const LOGIN_SCOPE: &str = "login_scope";
+
+/// An app's own id of a user, such as an email address. Ids are compared exactly.
+#[derive(Clone, Debug, Display, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct UserId(Arc<str>);
+
+crate::string_conversions!(UserId);
+
+impl UserId {
+    /// Maximum length in bytes.
+    pub const MAX_LEN: usize = 256;
+
+    /// The text.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+}
+
+impl FromStr for UserId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        if text.is_empty() {
+            Err("must not be empty")
+        } else if text.len() > Self::MAX_LEN {
+            Err("is longer than 256 bytes")
+        } else if text.contains(char::is_control) || text.trim() != text {
+            Err("must have no control characters, and no spaces at its ends")
+        } else {
+            Ok(Self(text.into()))
+        }
+    }
+}
+
+/// What makes a provider a connector.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connector {
+    /// The addresses to which a login may return.
+    pub return_to: Vec<String>,
+    /// The app's page where a user connects; empty if there is none.
+    pub connect_url: String,
+    /// A connection that nobody reads is minted after this time at the latest.
+    pub keep_alive_ms: u64,
+}
+
+/// What makes a provider the connection of a user. Its settings are only those that the login has found.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Connection {
+    /// Has the app's configuration and secrets.
+    pub connector: ProviderId,
+    /// Unique within the connector.
+    pub user: UserId,
+    /// The date of the newest login or import.
+    pub connected_at: UnixMs,
+}
+
+/// The part of a refresh in a connector.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Usage {
+    /// It is never minted.
+    Template,
+    /// It is the grant of a user.
+    Connection {
+        /// Has the template.
+        connector: ProviderId,
+        /// The date at which the login ends, if the profile knows it. It is not part of the configuration, which all
+        /// connections share in memory.
+        login_ends_at: Option<UnixMs>,
+    },
+}
+
+/// Why a user has to log in.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
+pub enum MissingGrant {
+    /// The user has no connection.
+    Missing,
+    /// The issuer refuses the grant.
+    Ended,
+}

@@ -1,0 +1,207 @@
+//! What the state says about connectors and connections.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{LOGIN_SCOPE, MissingGrant, Usage, UserId, login};
+use crate::client::OAuthClient;
+use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
+use crate::id::{CredentialId, ProviderId};
+use crate::provider::{Provider, Sandbox};
+use crate::refresh;
+use crate::state::State;
+use crate::time::{UnixMs, millis};
+
+/// Readers cause no mint within this time after the last one, however short its token lasts.
+const DEMAND_GAP: Duration = Duration::from_secs(1);
+
+impl Provider {
+    /// Whether it is neither a connector nor a connection.
+    pub fn is_plain(&self) -> bool {
+        self.connector.is_none() && self.connection.is_none()
+    }
+
+    /// The user of a connection.
+    pub fn user(&self) -> Option<&UserId> {
+        self.connection.as_ref().map(|connection| &connection.user)
+    }
+}
+
+impl OAuthClient {
+    /// The connector of which it is the app.
+    pub fn connector<'a>(&self, state: &'a State) -> Option<&'a Arc<Provider>> {
+        let bound = state
+            .providers
+            .get(&self.config.credentials.first()?.provider);
+        bound.filter(|provider| provider.connector.is_some())
+    }
+}
+
+impl RefreshConfig {
+    /// The configuration of a connection, with what its connector has by now. Endpoints and scopes stay those of the
+    /// login.
+    #[must_use]
+    pub fn following(&self, template: &Self) -> Self {
+        let mut config = Self {
+            material: template.material.clone(),
+            material_ends: BTreeMap::new(),
+            replay: template.replay,
+            timing: template.timing,
+            ..self.clone()
+        };
+        config.material.remove(LOGIN_SCOPE);
+        let scope = self.material.get_key_value(LOGIN_SCOPE);
+        let scope = scope.map(|(name, scope)| (name.clone(), scope.clone()));
+        config.material.extend(scope);
+        config
+    }
+}
+
+impl Refresh {
+    /// The connector of a user's grant.
+    pub fn connector(&self) -> Option<ProviderId> {
+        match self.usage.as_deref()? {
+            Usage::Connection { connector, .. } => Some(*connector),
+            Usage::Template => None,
+        }
+    }
+
+    /// Whether its next mint exchanges the code of a hosted login.
+    pub fn is_logging_in(&self) -> bool {
+        self.material.contains_key(login::LOGIN_VALUES)
+    }
+}
+
+impl Credential {
+    /// Whether it is the credential of a connector.
+    pub fn is_template(&self) -> bool {
+        let usage = self.refresh.as_ref().and_then(|r| r.usage.as_deref());
+        usage == Some(&Usage::Template)
+    }
+
+    /// The connector, if it is the credential of a connection.
+    pub fn connector(&self) -> Option<ProviderId> {
+        self.refresh.as_ref()?.connector()
+    }
+
+    /// Whether it is the credential of a connection.
+    pub fn is_connection(&self) -> bool {
+        self.connector().is_some()
+    }
+
+    /// Whether it is a connection that has no live token because nobody has asked for one.
+    pub fn is_idle(&self, now: UnixMs) -> bool {
+        self.value.iter().all(|value| value.is_expired(now)) && self.is_wanted_at(now)
+    }
+
+    /// From when a reader makes this connection due: when an ordinary credential would be. `None` if a mint runs, has
+    /// failed, or is due before that anyway.
+    pub fn wanted_from(&self) -> Option<UnixMs> {
+        let refresh = self.refresh.as_ref().filter(|r| r.connector().is_some())?;
+        if self.phase != Phase::Idle || refresh.failures > 0 || refresh.health.is_final {
+            return None;
+        }
+        let from = self.value.as_ref().map_or(UnixMs(0), |value| {
+            let lifetime = value.expires_at.map(|end| end.since(value.issued_at));
+            let lifetime = millis(lifetime.unwrap_or_default());
+            let after = refresh::due_after_ms(&refresh.config, &self.id, self.generation, lifetime);
+            value.issued_at + Duration::from_millis(after).max(DEMAND_GAP)
+        });
+        (from < refresh.due_at).then_some(from)
+    }
+
+    /// Whether a read at `now` has to make it due.
+    pub fn is_wanted_at(&self, now: UnixMs) -> bool {
+        self.wanted_from().is_some_and(|from| from <= now)
+            && self.refresh.iter().all(|refresh| now < refresh.due_at)
+    }
+
+    /// Why a reader gets no token before the user logs in. The token of a refused grant is not served: it has usually
+    /// ended with the grant.
+    pub fn missing_grant(&self, now: UnixMs) -> Option<MissingGrant> {
+        if self.is_template() {
+            return Some(MissingGrant::Missing);
+        }
+        let refresh = self.refresh.as_ref().filter(|r| r.connector().is_some())?;
+        let has_ended = match refresh.health.verdict {
+            _ if refresh.is_restored() => {
+                refresh.trial().is_none() && self.value.iter().all(|value| value.is_expired(now))
+            }
+            Verdict::NeedsReauthorization => true,
+            // The code expires before an operator can correct the connector.
+            Verdict::Misconfigured => refresh.is_logging_in(),
+            _ => false,
+        };
+        has_ended.then_some(MissingGrant::Ended)
+    }
+
+    /// Whether it has exchanged the code of a hosted login since it was `before`.
+    pub fn has_logged_in_since(&self, before: &Self) -> bool {
+        let minting = self.refresh.as_ref();
+        let minting = minting.and_then(|refresh| before.refresh_of(refresh.epoch));
+        self.generation > before.generation && minting.is_some_and(Refresh::is_logging_in)
+    }
+}
+
+impl State {
+    /// The connection of a user.
+    pub fn connection(&self, connector: ProviderId, user: &UserId) -> Option<&Arc<Provider>> {
+        let id = self.connections.get(&(connector, user.clone()))?;
+        self.providers.get(id)
+    }
+
+    /// The connections of a connector by user, from the id `from` on.
+    pub fn connections_of<'a>(
+        &'a self,
+        connector: ProviderId,
+        from: &str,
+    ) -> impl Iterator<Item = &'a Arc<Provider>> + use<'a> {
+        let first = Bound::Included((connector, UserId(from.into())));
+        let rest = self.connections.range((first, Bound::Unbounded));
+        rest.take_while(move |((of, _), _)| *of == connector)
+            .filter_map(move |(_, id)| self.providers.get(id))
+    }
+
+    /// The number of connections of all connectors.
+    pub fn connection_count(&self) -> usize {
+        self.connections.len()
+    }
+
+    /// The one credential of a connector or a connection.
+    pub fn sole_credential(&self, provider: &Provider) -> Option<&Arc<Credential>> {
+        self.credentials.get(&CredentialId {
+            provider: provider.id,
+            key: provider.credentials.first()?.clone(),
+        })
+    }
+
+    /// The template that a connection's credential follows.
+    pub fn template_of(&self, credential: &Credential) -> Option<&Arc<Credential>> {
+        self.credentials.get(&CredentialId {
+            provider: credential.connector()?,
+            key: credential.id.key.clone(),
+        })
+    }
+
+    /// The credential that a reader for `user` gets from a connector: the template if there is no connection.
+    pub fn credential_for(
+        &self,
+        connector: &Provider,
+        user: Option<&UserId>,
+    ) -> Option<&Arc<Credential>> {
+        let connection = user.and_then(|user| self.connection(connector.id, user));
+        self.sole_credential(connection.map_or(connector, Arc::as_ref))
+    }
+
+    /// The credentials of the connections that a sandbox uses.
+    pub fn connections_in<'a>(
+        &'a self,
+        sandbox: &'a Sandbox,
+    ) -> impl Iterator<Item = &'a Arc<Credential>> {
+        sandbox.providers.iter().filter_map(move |connector| {
+            self.sole_credential(self.connection(*connector, sandbox.user.as_ref()?)?)
+        })
+    }
+}
