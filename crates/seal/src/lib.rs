@@ -14,6 +14,7 @@ mod error;
 mod idempotency;
 mod kek;
 mod keyring;
+mod login;
 pub mod refresh_token;
 pub mod rotation;
 
@@ -22,3 +23,4 @@ pub use error::Error;
 pub use idempotency::KeyedRequest;
 pub use kek::{FileAccess, Kek};
 pub use keyring::{Keyring, generate_data_key};
+pub use login::LoginKey;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_core::credential::RefreshConfig;
 use evermint_core::secret::Secret;
 use url::Url;
 use zeroize::Zeroizing;
@@ -14,6 +15,9 @@ use super::code;
 use super::error::{LoginError, plain};
 use super::metadata::IssuerMetadata;
 use super::request::LoginRequest;
+use crate::http::web::WebDeadline;
+use crate::minter::HttpMinter;
+use crate::oauth::response::ID_TOKEN;
 
 /// One login with an authorization code.
 pub struct BrowserLogin {
@@ -122,6 +126,24 @@ impl BrowserLogin {
 
     fn verifier(&self) -> Option<&str> {
         (!self.request.rules.refuses_pkce).then_some(self.verifier.as_str())
+    }
+}
+
+impl HttpMinter {
+    /// Exchanges the code that [`BrowserLogin::material`] returned for the ID token of
+    /// the user, and a refresh token if the issuer gives one. `config` has the token endpoint and the client.
+    pub async fn id_token(
+        &self,
+        config: &RefreshConfig,
+        secrets: &BTreeMap<String, Secret>,
+        code: &Secret,
+    ) -> Result<(Secret, Option<Secret>), LoginError> {
+        let attempt = self
+            .setup(config, secrets)
+            .until(WebDeadline::after(code::TIME));
+        let parameters = code::parameters(code).ok_or(LoginError::Foreign)?;
+        let (tokens, _) = code::redeem(&attempt, &parameters, Some(ID_TOKEN)).await?;
+        Ok((tokens.minted.token, tokens.refresh_token))
     }
 }
 

@@ -1,10 +1,10 @@
 //! Exchanges an authorization code ([RFC 6749 §4.1.3](https://www.rfc-editor.org/rfc/rfc6749#section-4.1.3)).
 
-use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use evermint_core::credential::RefreshConfig;
-use evermint_core::mint::{Failure, FailureClass};
+use evermint_core::connector::login::{CODE, LOGIN_VALUES, LoginValues};
+use evermint_core::encoding;
+use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::port::FinishedLogin;
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::secret::Secret;
@@ -13,19 +13,13 @@ use url::form_urlencoded::{self, Serializer};
 use zeroize::Zeroizing;
 
 use super::connection;
-use super::error::LoginError;
 use super::retry::Retries;
 use crate::context::Attempt;
 use crate::http::transport::IssuerResponse;
-use crate::http::web::WebDeadline;
-use crate::minter::HttpMinter;
 use crate::oauth::client;
-use crate::oauth::exchange::{AUTHORIZATION_CODE, ask, tokens_of};
-use crate::oauth::response::{ID_TOKEN, Tokens};
+use crate::oauth::exchange::{AUTHORIZATION_CODE, ExchangeRequest, ask, tokens_of};
+use crate::oauth::response::Tokens;
 use crate::oauth::sole_token::SoleToken;
-
-/// Marks an authorization code in the place of a refresh token.
-const CODE: &str = "authorization-code?";
 
 /// Time for one request of a login on the operator's computer.
 pub(super) const TIME: Duration = Duration::from_secs(20);
@@ -81,18 +75,80 @@ pub(crate) async fn finish(
     Ok(finished)
 }
 
+/// Whether material for `refresh_token` is the code of a login.
+pub(crate) fn is_code(material: &Secret) -> bool {
+    material.expose().starts_with(CODE.as_bytes())
+}
+
+/// Exchanges the code of a hosted login as a mint: once, under a ticket. `None` if the material has no such code.
+pub(crate) async fn mint(attempt: &Attempt<'_>) -> Option<Result<Minted, Failure>> {
+    let values = attempt.material.secret(LOGIN_VALUES)?;
+    let values = encoding::decode(values.expose()).ok()?;
+    let parameters = parameters(attempt.material.secret(REFRESH_TOKEN)?)?;
+    let minted = exchange(attempt, &parameters, values).await;
+    Some(minted.map_err(|failure| match failure.class {
+        FailureClass::GrantRefused => explained(failure),
+        _ => failure,
+    }))
+}
+
+async fn exchange(
+    attempt: &Attempt<'_>,
+    parameters: &Parameters,
+    values: LoginValues,
+) -> Result<Minted, Failure> {
+    let began = SystemTime::now();
+    let request = request(attempt, parameters).await?;
+    let classifier = attempt.classifier(&request.redactor, request.proof);
+    let (answer, is_other) = ask(attempt, &classifier, &request).await?;
+    let tokens = tokens_of(attempt, &request, &answer, is_other).await?;
+    let mut minted = tokens.renewing(REFRESH_TOKEN, &Secret::from(""));
+    if !minted.new_material.contains_key(REFRESH_TOKEN) {
+        let sole = SoleToken::new(minted.token.clone(), began, minted.lifetime);
+        let name = REFRESH_TOKEN.to_owned();
+        minted.new_material.insert(name, sole.material());
+    }
+    // The code is used up, so no failure from here on can be retried.
+    let failed = |cause| Failure {
+        class: FailureClass::GrantRefused,
+        cause,
+        remedy: String::new(),
+        retry_after_ms: None,
+    };
+    let places: Vec<_> = values.wanted.iter().map(|w| w.value.clone()).collect();
+    let found = connection::after_token(attempt, &places, &answer, &minted.token).await;
+    let found = found.map_err(|failure| failed(failure.cause))?;
+    minted.settings = values.known;
+    for wanted in &values.wanted {
+        let found = found.get(&wanted.value.setting);
+        let value = wanted.setting(found.map_or(&[], Vec::as_slice));
+        let value = value.map_err(failed)?;
+        let setting = value.map(|value| (wanted.name.clone(), value));
+        minted.settings.extend(setting);
+    }
+    Ok(minted)
+}
+
+async fn request(
+    attempt: &Attempt<'_>,
+    parameters: &Parameters,
+) -> Result<ExchangeRequest, Failure> {
+    let mut request = client::request(attempt, AUTHORIZATION_CODE).await?;
+    for (name, value) in parameters {
+        request.add_secret(name, value.as_bytes());
+    }
+    Ok(request)
+}
+
 /// Sends a code, again after a passing error. `place` is the field of the token, if it is not the access token.
-async fn redeem(
+pub(super) async fn redeem(
     attempt: &Attempt<'_>,
     parameters: &Parameters,
     place: Option<&'static str>,
 ) -> Result<(Tokens, IssuerResponse), Failure> {
     let mut retries = Retries::default();
     loop {
-        let mut request = client::request(attempt, AUTHORIZATION_CODE).await?;
-        for (name, value) in parameters {
-            request.add_secret(name, value.as_bytes());
-        }
+        let mut request = request(attempt, parameters).await?;
         if let Some(place) = place {
             request.places = place.into();
         }
@@ -120,25 +176,9 @@ fn explained(mut failure: Failure) -> Failure {
 }
 
 /// The parameters of a token request with an authorization code; `None` for a refresh token.
-fn parameters(material: &Secret) -> Option<Parameters> {
+pub(super) fn parameters(material: &Secret) -> Option<Parameters> {
     let text = material.expose_str()?.strip_prefix(CODE)?;
     let pairs = form_urlencoded::parse(text.as_bytes());
     let pairs = pairs.map(|(name, value)| (name.into_owned(), Zeroizing::new(value.into_owned())));
     Some(pairs.collect())
-}
-
-impl HttpMinter {
-    /// Exchanges the code that [`BrowserLogin::material`](crate::BrowserLogin::material) returned for the ID token of
-    /// the user, and a refresh token if the issuer gives one. `config` has the token endpoint and the client.
-    pub async fn id_token(
-        &self,
-        config: &RefreshConfig,
-        secrets: &BTreeMap<String, Secret>,
-        code: &Secret,
-    ) -> Result<(Secret, Option<Secret>), LoginError> {
-        let attempt = self.setup(config, secrets).until(WebDeadline::after(TIME));
-        let parameters = parameters(code).ok_or(LoginError::Foreign)?;
-        let (tokens, _) = redeem(&attempt, &parameters, Some(ID_TOKEN)).await?;
-        Ok((tokens.minted.token, tokens.refresh_token))
-    }
 }

@@ -1,5 +1,6 @@
 //! The metadata of an issuer ([RFC 8414](https://www.rfc-editor.org/rfc/rfc8414)), and the requests for such documents.
 
+use evermint_core::profile::login::is_same_issuer;
 use std::iter::once;
 use std::time::Duration;
 
@@ -111,17 +112,6 @@ impl IssuerMetadata {
         let mut given = all.into_iter().filter(|url| !url.is_empty());
         given.try_for_each(|url| secure_url(url, server).map(drop))
     }
-}
-
-/// Compares as text. For its endpoints of several tenants, Microsoft Entra publishes an issuer with `{tenantid}` in
-/// place of one segment.
-fn is_same_issuer(published: &str, other: &str) -> bool {
-    let Some((before, after)) = published.split_once("/{tenantid}/") else {
-        return published == other;
-    };
-    let tenant = other.strip_prefix(&format!("{before}/"));
-    let tenant = tenant.and_then(|rest| rest.strip_suffix(&format!("/{after}")));
-    before.contains("://") && tenant.is_some_and(|tenant| !tenant.contains('/'))
 }
 
 /// Whether metadata that was read for the identifier `asked` is that issuer's

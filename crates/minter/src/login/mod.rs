@@ -3,7 +3,7 @@
 //!
 //! The operator's program receives the authorization code, but only the cluster has the client secret. So the code takes
 //! the place of the refresh token in the request to the cluster, which exchanges it before it stores anything: a login
-//! that fails leaves the old grant as it is.
+//! that fails leaves the old grant as it is. The code of a login that the cluster hosts is stored, and exchanged by a mint.
 
 pub(crate) mod browser;
 mod challenge;

@@ -14,32 +14,18 @@ pub struct LoginRequest {
 }
 
 impl LoginRequest {
-    /// A login for a refresh with this public material. Issuers bind a grant to its audience and resource at the login
-    /// ([RFC 8707 §2.1](https://www.rfc-editor.org/rfc/rfc8707#section-2.1)), so these become parameters.
+    /// A login for a refresh with this public material. Its audience and resource become parameters.
     pub fn new(
         scopes: Vec<String>,
         mut rules: LoginRules,
         material: &BTreeMap<String, String>,
     ) -> Self {
-        for name in ["audience", "resource"] {
-            if let Some(value) = material.get(name) {
-                let parameter = rules.parameters.entry(name.to_owned());
-                parameter.or_insert_with(|| value.clone());
-            }
-        }
+        rules.add_target(material);
         Self { scopes, rules }
     }
 
     /// All parameters, including `scope`.
     pub(super) fn parameters(&self) -> BTreeMap<String, String> {
-        let mut parameters = self.rules.parameters.clone();
-        let separator = match self.rules.scope_separator.as_str() {
-            "" => " ",
-            separator => separator,
-        };
-        if !self.scopes.is_empty() {
-            parameters.insert("scope".to_owned(), self.scopes.join(separator));
-        }
-        parameters
+        self.rules.page_parameters(&self.scopes)
     }
 }

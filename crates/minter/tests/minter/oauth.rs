@@ -7,8 +7,11 @@ use std::time::SystemTime;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use evermint_core::connector::login::{CODE, LOGIN_VALUES, LoginValues};
+use evermint_core::encoding;
 use evermint_core::mint::{FailureClass, MintOrder};
 use evermint_core::port::{Minter, Prober};
+use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 use evermint_minter::{
     BrowserLogin, Config, HttpMinter, LoginRequest, Material, MintContext, Setup, refresher,
@@ -671,4 +674,66 @@ async fn the_code_of_a_login_is_exchanged_for_an_id_token() {
                 .starts_with("Basic ")
         );
     }
+}
+
+/// The first mint after a hosted login that looks for the host of a tenant.
+fn code_order(url: &str) -> MintOrder {
+    let values = json!({
+        "known": {"REGION": "eu"},
+        "wanted": [{
+            "value": {
+                "setting": "HOST", "source": "Token", "field": "instance_url", "hosts": ["*.crm.example"],
+            },
+            "name": "HOST", "format": "Host", "current": null,
+        }],
+    });
+    let values: LoginValues = serde_json::from_value(values).unwrap();
+    let code = format!("{CODE}code=c-1&code_verifier=v-1");
+    let mut order = support::refresh_order(url);
+    order.secrets.extend([
+        ("refresh_token".to_owned(), Secret::from(code)),
+        (
+            LOGIN_VALUES.to_owned(),
+            Secret::new(encoding::encode(&values)),
+        ),
+    ]);
+    order
+}
+
+#[tokio::test]
+async fn the_code_of_a_hosted_login_is_minted_into_a_grant_and_its_settings() {
+    let answer = |host: &str| {
+        let url = format!("https://{host}");
+        let body = json!({"access_token": "at-1", "refresh_token": "rt-1", "instance_url": url});
+        Reply::Raw(reply(200, &body.to_string()))
+    };
+    let issuer = Issuer::start(answer("acme.crm.example")).await;
+    let minted = minter(|_| ()).mint(code_order(&issuer.url)).await.unwrap();
+    let form = issuer.seen()[0].form();
+    assert_eq!(form["grant_type"], "authorization_code");
+    assert_eq!((&*form["code"], &*form["code_verifier"]), ("c-1", "v-1"));
+    assert_eq!(minted.new_material["refresh_token"].expose(), b"rt-1");
+    assert!(minted.settings.values().eq(["acme.crm.example", "eu"]));
+
+    let issuer = Issuer::start(answer("acme.other.example")).await;
+    let refused = minter(|_| ()).mint(code_order(&issuer.url)).await;
+    assert_eq!(refused.unwrap_err().class, FailureClass::GrantRefused);
+}
+
+#[tokio::test]
+async fn a_mint_sends_the_code_of_a_hosted_login_once() {
+    let issuer = Issuer::start(Reply::Raw(reply(503, "{}"))).await;
+    let failed = minter(|_| ()).mint(code_order(&issuer.url)).await;
+    assert!(failed.is_err());
+    assert_eq!(issuer.seen().len(), 1);
+}
+
+#[tokio::test]
+async fn a_hosted_login_without_a_refresh_token_never_sends_its_code_again() {
+    let issuer = issuer().await;
+    let minted = minter(|_| ()).mint(code_order(&issuer.url)).await.unwrap();
+    let mut next = support::refresh_order(&issuer.url);
+    next.secrets.extend(minted.new_material);
+    drop(minter(|_| ()).mint(next).await);
+    assert_eq!(issuer.seen().len(), 1);
 }

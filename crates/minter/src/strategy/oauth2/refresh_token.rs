@@ -5,11 +5,13 @@
 use std::time::SystemTime;
 
 use async_trait::async_trait;
+use evermint_core::connector::LOGIN_SCOPE;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
 use crate::context::{Attempt, Setup};
+use crate::login::code;
 use crate::material::{FieldError, MaterialField, StrategySchema};
 use crate::oauth::exchange::{ExchangeRequest, ask, exchange, tokens_of};
 use crate::oauth::sole_token::SoleToken;
@@ -21,7 +23,6 @@ use crate::strategy::interface::CredentialRefresher;
 pub struct OAuth2RefreshToken;
 
 const REFRESH_TOKEN: &str = "refresh_token";
-const LOGIN_SCOPE: &str = "login_scope";
 /// Stores that the issuer needs [`LOGIN_SCOPE`] in each refresh. Written by mints, never by operators.
 const NEEDS_SCOPE: &str = "login_scope_in_use";
 
@@ -64,11 +65,14 @@ impl CredentialRefresher for OAuth2RefreshToken {
 
     fn grant_tokens(&self, setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
         let token = setup.material.secret(REFRESH_TOKEN);
-        let token = token.filter(|token| SoleToken::of(token).is_none());
+        let token = token.filter(|token| SoleToken::of(token).is_none() && !code::is_code(token));
         Ok(Vec::from_iter(token.cloned()))
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        if let Some(minted) = Box::pin(code::mint(attempt)).await {
+            return minted;
+        }
         let old = attempt.material.require_secret(REFRESH_TOKEN)?;
         if let Some(token) = SoleToken::of(old) {
             return token.mint(SystemTime::now());
