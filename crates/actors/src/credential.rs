@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
-use crate::mint;
+use crate::{mint, resting};
 
 pub(crate) struct CredentialActor;
 
@@ -102,7 +102,9 @@ impl CredentialState {
             (true, Turn::None) => self.turn = self.wait_for_issuer(myself, &facts),
             (true, Turn::Waiting { .. } | Turn::Admitted(_)) => {}
         }
-        if self.owner.is_done(&facts) {
+        let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
+        let may_rest = facts.credential.as_ref().is_some_and(is_resting);
+        if self.owner.is_done(&facts) || (may_rest && self.owner.is_at_rest(&facts)) {
             myself.stop(None);
         }
     }
@@ -173,7 +175,8 @@ impl CredentialState {
             }
             Action::Forget(ticket) => {
                 let id = self.id.clone();
-                self.tasks.spawn(async move {
+                // The actor of a connection stops after this step.
+                tokio::spawn(async move {
                     if let Err(error) = app.journal.forget(&id, ticket).await {
                         tracing::warn!(%error, "cannot remove a settled journal entry");
                     }

@@ -24,6 +24,7 @@ mod mint;
 mod placement;
 mod recovery;
 mod responses;
+mod resting;
 mod revocation;
 mod root;
 mod shard;

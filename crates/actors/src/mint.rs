@@ -49,9 +49,9 @@ pub(crate) fn admission(
     let epoch = credential.next_mint().map(|(refresh, ..)| refresh.epoch);
     let is_trial = epoch.is_some() && epoch == credential.trial().map(|t| t.refresh.epoch);
     let credential = &epoch.map_or_else(|| Arc::clone(credential), |e| credential.in_epoch(e));
-    match (&credential.refresh, secrets(app, credential)) {
-        (Some(refresh), Ok(secrets)) => app.minter.admit(DueMint {
-            config: &refresh.config,
+    match (&credential.refresh, input(app, credential, None)) {
+        (Some(refresh), Ok((config, secrets))) => app.minter.admit(DueMint {
+            config: &config,
             secrets: &secrets,
             needed_by: credential.needed_by(),
             is_first: is_trial || (credential.value.is_none() && refresh.failures == 0),
@@ -208,7 +208,17 @@ fn input(
             .refresh
             .as_ref()
             .map(|r| r.config.as_ref().clone());
-        return Ok((config.ok_or_else(deleted)?, secrets(app, credential)?));
+        let (config, own) = (config.ok_or_else(deleted)?, secrets(app, credential)?);
+        if !credential.is_connection() {
+            return Ok((config, own));
+        }
+        // The app's secrets are read for each mint, so that new ones apply to all connections at once.
+        let state = app.view.state();
+        let template = state.template_of(credential).ok_or_else(deleted)?;
+        let shared = &template.refresh.as_ref().ok_or_else(deleted)?.config;
+        let mut secrets = secrets(app, template)?;
+        secrets.extend(own);
+        return Ok((config.following(shared), secrets));
     };
     let mut secrets = secrets(app, derivation.parent.as_deref().unwrap_or(credential))?;
     let config = derived::configure(app, derivation, &mut secrets)?;
@@ -298,6 +308,7 @@ fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<Seale
             .map(|(name, lifetime)| (name, millis(lifetime)))
             .collect(),
         excess: minted.excess,
+        settings: minted.settings,
     })
 }
 

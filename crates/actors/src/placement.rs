@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::credential::Credential;
 use evermint_core::id::ShardId;
 use evermint_core::placement::shard_of;
 use evermint_core::port::{Change, Touched};
@@ -16,6 +17,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
+use crate::resting::{SEARCH_INTERVAL, is_resting};
 use crate::shard::{ShardActor, ShardMsg};
 
 /// Interval between checks of the cluster clock.
@@ -30,6 +32,8 @@ pub(crate) enum PlacementMsg {
     Changed(Change),
     /// Compare the cluster clock with the timers.
     CheckClock,
+    /// Start the actors of connections that are due soon.
+    WakeConnections,
     /// Answer when all running mints have finished.
     Drain(oneshot::Sender<()>),
 }
@@ -43,6 +47,7 @@ pub(crate) struct PlacementState {
     timer_offset: i128,
     _feed: AbortOnDropHandle<()>,
     _clock: AbortOnDropHandle<()>,
+    _search: AbortOnDropHandle<()>,
 }
 
 impl Actor for PlacementActor {
@@ -72,6 +77,7 @@ impl Actor for PlacementActor {
             touched: Touched::Everything,
         }))?;
         let clock = myself.send_interval(CLOCK_INTERVAL, || PlacementMsg::CheckClock);
+        let search = myself.send_interval(SEARCH_INTERVAL, || PlacementMsg::WakeConnections);
         Ok(PlacementState {
             timer_offset: clock_offset(&app),
             app,
@@ -80,6 +86,7 @@ impl Actor for PlacementActor {
             drained: Vec::new(),
             _feed: AbortOnDropHandle::new(feed),
             _clock: AbortOnDropHandle::new(clock),
+            _search: AbortOnDropHandle::new(search),
         })
     }
 
@@ -92,6 +99,7 @@ impl Actor for PlacementActor {
         match message {
             PlacementMsg::Changed(change) => state.changed(&myself, change).await?,
             PlacementMsg::CheckClock => state.check_clock(),
+            PlacementMsg::WakeConnections => state.wake_connections(),
             PlacementMsg::Drain(done) => {
                 state.drained.push(done);
                 state.notify_shards();
@@ -207,8 +215,21 @@ impl PlacementState {
     }
 
     fn check_everything(&self, state: &State, wanted: impl Fn(ShardId) -> bool) {
+        self.check_credentials(state, |credential| wanted(credential.shard));
+    }
+
+    fn wake_connections(&self) {
+        let state = self.app.view.state();
+        if state.connection_count() > 0 {
+            self.check_credentials(&state, Credential::is_connection);
+        }
+    }
+
+    fn check_credentials(&self, state: &State, wanted: impl Fn(&Credential) -> bool) {
+        let now = self.app.view.now();
         let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-        for credential in state.credentials.values().filter(|c| wanted(c.shard)) {
+        let credentials = state.credentials.values();
+        for credential in credentials.filter(|c| wanted(c) && !is_resting(c, now)) {
             let credentials = by_shard.entry(credential.shard).or_default();
             credentials.push((credential.needed_by(), &credential.id));
         }

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::app::AppState;
 use crate::credential::{CredentialActor, CredentialMsg};
+use crate::resting::is_resting;
 
 /// First delay before a failed actor is restarted; doubles each time.
 const RESTART_MIN: Duration = Duration::from_secs(1);
@@ -132,7 +133,9 @@ impl ShardState {
                 // A failed actor may have left an open ticket.
                 let entry = self.app.journal.entry(&id);
                 recovery::can_settle(credential, entry.as_ref(), self.app.me)
-                    || self.app.owns(&state, self.shard) && needs_actor(credential)
+                    || self.app.owns(&state, self.shard)
+                        && needs_actor(credential)
+                        && !is_resting(credential, self.app.view.now())
             });
         if wanted {
             let arguments = (Arc::clone(&self.app), id.clone());

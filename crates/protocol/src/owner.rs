@@ -32,7 +32,7 @@
 //!   [`Event::Changed`] when it is given, with [`Facts::is_admitted`].
 //! - Run at most one `Owner` for each credential in a process. Create it when this replica owns the
 //!   shard, or when a ticket of this session is open (after a panic), and keep it until
-//!   [`Owner::is_done`]. Before creating a new one, close the old one's connection, wait for its journal
+//!   [`Owner::is_done`] or [`Owner::is_at_rest`]. Before creating a new one, close the old one's connection, wait for its journal
 //!   writes, and pass the current journal entry.
 
 use std::sync::Arc;
@@ -388,6 +388,17 @@ impl Owner {
         self.stage == OwnerStage::Waiting
             && self.writing_since.is_none()
             && facts.owned.is_none()
+            && facts.position >= self.min_position
+            && self.unsettled(facts).is_none()
+    }
+
+    /// Whether the state machine may be dropped until the credential changes or is due: it has no mint and no journal
+    /// entry.
+    pub fn is_at_rest(&self, facts: &Facts) -> bool {
+        self.stage == OwnerStage::Waiting
+            && self.writing_since.is_none()
+            && self.journal.is_none()
+            && !self.is_queued
             && facts.position >= self.min_position
             && self.unsettled(facts).is_none()
     }

@@ -55,6 +55,7 @@ pub struct Revoked {
 struct Seen {
     scripts: VecDeque<Script>,
     orders: Vec<(CredentialId, TicketId, Option<String>)>,
+    client_secrets: Vec<String>,
     queued: Vec<UnixMs>,
     refusals: VecDeque<Failure>,
     revoked: Vec<Revoked>,
@@ -69,6 +70,7 @@ impl FakeMinter {
             seen: Mutex::new(Seen {
                 scripts: scripts.into_iter().collect(),
                 orders: Vec::new(),
+                client_secrets: Vec::new(),
                 queued: Vec::new(),
                 refusals: VecDeque::new(),
                 revoked: Vec::new(),
@@ -92,6 +94,11 @@ impl FakeMinter {
     /// Every mint so far, with the refresh token that it presented.
     pub fn orders(&self) -> Vec<(CredentialId, TicketId, Option<String>)> {
         self.lock().orders.clone()
+    }
+
+    /// The client secrets of the mints that had one.
+    pub fn client_secrets(&self) -> Vec<String> {
+        self.lock().client_secrets.clone()
     }
 
     /// Sets the errors of the next revocations, in order.
@@ -155,6 +162,9 @@ impl Minter for FakeMinter {
             let presented = presented.and_then(|s| s.expose_str().map(str::to_owned));
             seen.orders
                 .push((order.credential.clone(), order.ticket, presented));
+            let secret = order.secrets.get("client_secret");
+            let secret = secret.and_then(|s| s.expose_str().map(str::to_owned));
+            seen.client_secrets.extend(secret);
             let count = seen.inside.entry(order.credential.clone()).or_default();
             *count += 1;
             if *count > 1 {
@@ -188,6 +198,7 @@ impl Minter for FakeMinter {
                     material_lifetimes: BTreeMap::new(),
                     scopes: None,
                     excess: None,
+                    settings: Default::default(),
                 })
             }
             Script::Fail(failure) => Err(failure),

@@ -69,6 +69,7 @@ pub fn minted(value: &str) -> SealedMint {
         material_lifetimes_ms: BTreeMap::new(),
         spent: None,
         excess: None,
+        settings: Default::default(),
     }
 }
 
