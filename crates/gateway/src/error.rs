@@ -11,6 +11,7 @@ use evermint_core::field::FieldError;
 use evermint_core::id::Position;
 use evermint_core::mint::Failure;
 use evermint_core::port::ProposeError;
+use evermint_proto::v1::LoginRequired;
 use evermint_protocol::reader::ReadRefusal;
 use tonic::Code;
 
@@ -39,6 +40,8 @@ pub(crate) struct Error {
     pub(crate) retry_after: Option<Duration>,
     /// The invalid fields of the request.
     pub(crate) fields: Vec<FieldError>,
+    /// The login that a user has to make.
+    pub(crate) login: Option<Box<LoginRequired>>,
 }
 
 impl Error {
@@ -61,6 +64,7 @@ pub(crate) fn new(reason: Reason, message: impl Into<String>) -> Error {
         message: truncated(message.into()),
         retry_after: None,
         fields: Vec::new(),
+        login: None,
     }
 }
 
@@ -189,6 +193,7 @@ impl From<Refusal> for Error {
             Refusal::NotRevocable(_) => Reason::NotRevocable,
             Refusal::GrantAtStake(_) => Reason::GrantAtStake,
             Refusal::KeysChanged => Reason::KeysChanged,
+            Refusal::Connector { .. } => Reason::FailedPrecondition,
             Refusal::FeatureLevel { .. } => Reason::FeatureLevel,
             Refusal::Internal | Refusal::TooOld => Reason::Internal,
             // The remaining refusals answer commands of owners and leaders, which do not use the
@@ -271,6 +276,28 @@ pub(crate) fn not_written(reason: Reason, what: &str, failure: &Failure) -> Erro
         message.push_str(&format!("; {remedy}"));
     }
     new(reason, message)
+}
+
+/// A user has no grant that works.
+pub(crate) fn login_required(login: LoginRequired) -> Error {
+    let LoginRequired {
+        connector,
+        user,
+        grant,
+        link_path,
+        ..
+    } = &login;
+    let problem = match grant.as_str() {
+        "missing" => format!("user {user} has not connected {connector}"),
+        _ => format!("the grant of user {user} for {connector} has ended"),
+    };
+    let message = format!(
+        "{problem}; create a link for the user with POST {link_path} or `evermint connector link {connector}`"
+    );
+    Error {
+        login: Some(Box::new(login)),
+        ..new(Reason::LoginRequired, message)
+    }
 }
 
 /// There is no object of this name.

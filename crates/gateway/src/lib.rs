@@ -46,6 +46,7 @@ pub use auth::roles::{NotARule, Role as CallerRole, RoleRule, Roles};
 pub use auth::sandbox_token::SandboxClaims;
 pub use limits::bounds::Bounds;
 pub use metrics::Metrics;
+pub use operations::login::address::{LoginConfig, web_address};
 pub use ports::{
     AuditExport, BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, Ports,
     RaftStatus, RefreshPolicy, StoredResponses, Web,

@@ -103,9 +103,15 @@ reasons! {
         "Two providers of the sandbox have a credential with the same key.",
         "Detach one of them, or rename the credential.";
     KeysChanged "keys-changed" Aborted: "The keys of the cluster were changed at the same time.", "Repeat the call.";
+    LinkInvalid "link-invalid" FailedPrecondition:
+        "The link or the confirmation of a login is unknown, has expired, or was used.",
+        "Create a new link.";
     LoginFailed "login-failed" FailedPrecondition:
         "The issuer gave no refresh token for the login of a user. Nothing was changed.",
         "Correct the cause in the message, and repeat `evermint provider login`.";
+    LoginRequired "login-required" FailedPrecondition:
+        "The user has not connected, or the grant has ended.",
+        "Send the user a [link](../guides/connectors.md).";
     MaterialRefused "material-refused" FailedPrecondition:
         "The issuer refuses the new credential. Nothing was changed.",
         "Correct the secret or the settings that the message names.";
@@ -139,6 +145,9 @@ reasons! {
     NoOidcKeys "no-oidc-keys" Unavailable:
         "The replica cannot fetch the keys of the OpenID provider.",
         "Look for the cause in its log.";
+    NoPublicUrl "no-public-url" FailedPrecondition:
+        "The replica does not know the address at which browsers reach its login pages.",
+        "Set `login.public_url`.";
     NoRefresh "no-refresh" FailedPrecondition:
         "No refresh mints this credential.",
         "Configure one with `evermint provider refresh configure`.";
@@ -222,6 +231,9 @@ reasons! {
     WorkspaceFull "workspace-full" ResourceExhausted:
         "The workspace has reached its limit for such objects.",
         "Delete some, or raise the [limit](limits.md).";
+    WrongUser "wrong-user" PermissionDenied:
+        "The link was made for somebody else. The login was discarded.",
+        "Create a link for this user.";
 }
 
 impl Reason {

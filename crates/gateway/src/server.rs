@@ -11,9 +11,11 @@ use evermint_proto::v1::audit_server::AuditServer;
 use evermint_proto::v1::calls_server::CallsServer;
 use evermint_proto::v1::clients_server::ClientsServer;
 use evermint_proto::v1::cluster_server::ClusterServer;
+use evermint_proto::v1::connectors_server::ConnectorsServer;
 use evermint_proto::v1::encoded::bundles_server::BundlesServer;
 use evermint_proto::v1::inference_server::InferenceServer;
 use evermint_proto::v1::keys_server::KeysServer;
+use evermint_proto::v1::logins_server::LoginsServer;
 use evermint_proto::v1::profiles_server::ProfilesServer;
 use evermint_proto::v1::providers_server::ProvidersServer;
 use evermint_proto::v1::refreshes_server::RefreshesServer;
@@ -40,6 +42,7 @@ use crate::limits::bounds::Bounds;
 use crate::limits::rates::RateLimiter;
 use crate::names;
 use crate::operations::Operations;
+use crate::operations::login::address::LoginConfig;
 use crate::ports::Ports;
 use crate::replica_state::{ReadLimits, ReplicaState};
 use crate::transport::anonymous::AnonymousRequests;
@@ -71,6 +74,8 @@ pub struct Config {
     pub balancers: Vec<IpNetwork>,
     /// Answers calls of this process.
     pub local: LocalApi,
+    /// The pages on which users log in.
+    pub login: LoginConfig,
 }
 
 /// A certificate and its key, in PEM.
@@ -149,7 +154,8 @@ async fn run(
         bounds: bounds.clone(),
     });
     let quotas = bounds.clone();
-    let operations = Operations::new(ports, Arc::clone(&replica), quotas, shutdown.clone());
+    let mut operations = Operations::new(ports, Arc::clone(&replica), quotas, shutdown.clone());
+    operations.login = config.login;
     let operations = Arc::new(operations);
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let routes = routes(&operations, &middleware, health_service)?;
@@ -187,6 +193,7 @@ async fn run(
             shutdown.run_until_cancelled(middleware.denied_calls.record(&operations)),
             shutdown.run_until_cancelled(operations.record_client_reads()),
             shutdown.run_until_cancelled(operations.expire_sandboxes()),
+            shutdown.run_until_cancelled(operations.drop_expired_tokens()),
             async {
                 shutdown.cancelled().await;
                 tokio::time::sleep(DRAIN).await;
@@ -228,6 +235,8 @@ fn routes(
         .add_service(limited!(ProvidersServer))
         .add_service(limited!(ProfilesServer))
         .add_service(limited!(RefreshesServer))
+        .add_service(limited!(LoginsServer))
+        .add_service(limited!(ConnectorsServer))
         .add_service(limited!(InferenceServer))
         .add_service(limited!(SandboxesServer))
         .add_service(limited!(SandboxTokensServer))

@@ -258,6 +258,7 @@ impl FakeCluster {
                 material_lifetimes_ms: BTreeMap::new(),
                 spent: None,
                 excess: None,
+                settings: Default::default(),
             },
         }))
     }
@@ -288,7 +289,10 @@ impl FakeCluster {
         }
         let state = self.committed();
         let credential = &state.credentials[id];
-        let refresh = credential.refresh.as_ref().expect("it has a refresh");
+        let next = credential.next_mint().map(|(refresh, ..)| refresh);
+        let refresh = next
+            .or(credential.refresh.as_ref())
+            .expect("it has a refresh");
         let ticket = TicketId(Uuid::new_v4().as_u128());
         let owner = &state.shards[&credential.shard];
         let answer = self.apply(Command::GrantTicket(GrantTicket {
@@ -499,6 +503,7 @@ impl Prober for FakeCluster {
                 material_lifetimes: BTreeMap::new(),
                 scopes: Some(order.config.scopes.clone()),
                 excess: None,
+                settings: Default::default(),
             })
         };
         Probed {

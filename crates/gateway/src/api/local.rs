@@ -32,6 +32,10 @@ impl fmt::Debug for LocalApi {
     }
 }
 
+/// Marks a call of this process.
+#[derive(Clone, Copy)]
+pub(crate) struct InProcess;
+
 /// A connection to the API for one client.
 pub type LocalChannel = InterceptedService<Routes, LocalClient>;
 
@@ -65,6 +69,7 @@ impl Interceptor for LocalClient {
             }
             None => {}
         }
+        request.extensions_mut().insert(InProcess);
         request.extensions_mut().insert(TcpConnectInfo {
             local_addr: None,
             remote_addr: Some(self.address),

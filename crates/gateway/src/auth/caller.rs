@@ -31,7 +31,7 @@ pub enum Caller {
     Operator(Arc<Operator>),
     /// A caller that may read only its own bundle.
     Sandbox(SandboxClaims),
-    /// An OAuth client, which reads tokens and nothing else.
+    /// An OAuth client, which reads tokens. That of a connector also manages its connections.
     Client(ClientSession),
 }
 
@@ -211,7 +211,7 @@ impl Call {
     }
 }
 
-/// OAuth clients call no method of the gRPC API.
+/// OAuth clients call no method of the gRPC API, except for those about their connector.
 pub(crate) fn client_denied() -> Error {
     error::denied("an OAuth client may read its tokens, and nothing else")
 }

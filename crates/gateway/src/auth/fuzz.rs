@@ -53,6 +53,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
             attachments: Default::default(),
             expires_at: None,
             set: String::new(),
+            user: None,
         };
         let chain = RenewalChain {
             issued: now,

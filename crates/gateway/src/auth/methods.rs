@@ -1,6 +1,6 @@
 //! The rows of the [`policy`](crate::auth::policy): one for each gRPC method.
 
-use crate::auth::policy::AllowedCallers::{Anyone, Operator, Sandbox, SandboxOr};
+use crate::auth::policy::AllowedCallers::{Anyone, ClientOr, Operator, Sandbox, SandboxOr};
 use crate::auth::policy::RoleScope::{
     Anywhere, Everywhere, Workspace, WorkspaceOrAll, WorkspaceOrPlatform,
 };
@@ -53,6 +53,24 @@ pub const METHODS: &[MethodPolicy] = &[
     // The response can contain a refresh token.
     row("/evermint.v1.Refreshes/GetUnreadResponse", Operator(Admin), "provider:write", Workspace),
     row("/evermint.v1.Refreshes/ListRevocations", Operator(Reader), "provider:read", Workspace),
+
+    row("/evermint.v1.Logins/GetLoginSettings", Operator(Reader), "provider:read", Anywhere),
+    row("/evermint.v1.Logins/CreateProviderLink", Operator(Maintainer), "provider:write", Workspace),
+    row("/evermint.v1.Logins/ConfirmProviderLink", Operator(Maintainer), "provider:write", Workspace),
+
+    row("/evermint.v1.Connectors/CreateConnector", Operator(Maintainer), "provider:write", Workspace),
+    row("/evermint.v1.Connectors/GetConnector", Operator(Reader), "provider:read", Workspace),
+    row("/evermint.v1.Connectors/ListConnectors", Operator(Reader), "provider:read", WorkspaceOrAll),
+    row("/evermint.v1.Connectors/UpdateConnector", Operator(Maintainer), "provider:write", Workspace),
+    row("/evermint.v1.Connectors/DeleteConnector", Operator(Maintainer), "provider:write", Workspace),
+    // These decide whose account a user's sandboxes act on.
+    row("/evermint.v1.Connectors/CreateLink", ClientOr(Editor), "provider:write", Workspace),
+    row("/evermint.v1.Connectors/ConfirmLink", ClientOr(Editor), "provider:write", Workspace),
+    row("/evermint.v1.Connectors/GetConnection", ClientOr(Reader), "provider:read", Workspace),
+    row("/evermint.v1.Connectors/ListConnections", ClientOr(Reader), "provider:read", Workspace),
+    row("/evermint.v1.Connectors/DeleteConnection", ClientOr(Maintainer), "provider:write", Workspace),
+    row("/evermint.v1.Connectors/RotateConnection", Operator(Maintainer), "provider:write", Workspace),
+    row("/evermint.v1.Connectors/ImportConnections", Operator(Editor), "provider:write", Workspace),
 
     row("/evermint.v1.Inference/SetRoute", Operator(Editor), "inference:write", Workspace),
     row("/evermint.v1.Inference/GetRoute", Operator(Reader), "inference:read", Workspace),
@@ -192,6 +210,7 @@ mod tests {
                 Sandbox => "sandbox".to_owned(),
                 Operator(role) => role.to_string(),
                 SandboxOr(role) => format!("sandbox, {role}"),
+                ClientOr(role) => format!("connector's client, {role}"),
             };
             let place = match (method.callers, method.place) {
                 (Anyone, _) => "",

@@ -24,6 +24,18 @@ pub enum AllowedCallers {
     Operator(Role),
     /// A sandbox, about itself; or an operator with this role.
     SandboxOr(Role),
+    /// The client of a connector, about that connector; or an operator with this role.
+    ClientOr(Role),
+}
+
+impl AllowedCallers {
+    /// The role that an operator needs; `None` if no role counts.
+    pub fn role(self) -> Option<Role> {
+        match self {
+            Self::Operator(role) | Self::SandboxOr(role) | Self::ClientOr(role) => Some(role),
+            Self::Anyone | Self::Sandbox => None,
+        }
+    }
 }
 
 /// Where the role has to be held, for documentation and tests. The operation checks it.
@@ -70,7 +82,7 @@ impl MethodPolicy {
 
     /// Whether operators change something or read secrets by it.
     pub(crate) fn is_sensitive(&self) -> bool {
-        matches!(self.callers, AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) if role > Role::Reader)
+        self.callers.role().is_some_and(|role| role > Role::Reader)
     }
 }
 
@@ -88,9 +100,10 @@ pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error>
     match (caller, method.callers) {
         (_, AllowedCallers::Anyone)
         | (Caller::Sandbox(_), AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_))
+        | (Caller::Client(_) | Caller::Anyone, AllowedCallers::ClientOr(_))
         | (Caller::Anyone, AllowedCallers::Operator(_) | AllowedCallers::SandboxOr(_)) => Ok(()),
         (Caller::Client(_), _) => Err(client_denied()),
-        (Caller::Sandbox(_), AllowedCallers::Operator(_)) => {
+        (Caller::Sandbox(_), AllowedCallers::Operator(_) | AllowedCallers::ClientOr(_)) => {
             Err(error::denied("sandbox principals may not call this method"))
         }
         (Caller::Anyone | Caller::Operator(_), AllowedCallers::Sandbox) => {
@@ -98,7 +111,9 @@ pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error>
         }
         (
             Caller::Operator(operator),
-            AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role),
+            AllowedCallers::Operator(role)
+            | AllowedCallers::SandboxOr(role)
+            | AllowedCallers::ClientOr(role),
         ) => {
             if !has_scope(operator.scopes.as_ref(), method.scope) {
                 let message = format!("scope '{}' required", method.scope);
@@ -120,11 +135,8 @@ impl Caller {
         };
         let target = workspace.map_or(RoleTarget::Everywhere, RoleTarget::from);
         check(method, self).is_ok()
-            && match (self, method.callers) {
-                (
-                    Self::Operator(operator),
-                    AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role),
-                ) => operator.roles.hold(role, &target),
+            && match (self, method.callers.role()) {
+                (Self::Operator(operator), Some(role)) => operator.roles.hold(role, &target),
                 _ => true,
             }
     }

@@ -82,9 +82,21 @@ impl Fingerprint {
     }
 }
 
+const NOT_CONNECTED: &str = "the user has not connected; `evermint connector link` creates a link";
+const GRANT_ENDED: &str = "the user's grant has ended; `evermint connector link` creates a link";
+
 fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
     let verdict = credential.verdict(now);
+    let has_no_token = credential.value.iter().all(|value| value.is_expired(now));
     let (verdict, cause) = match &credential.value {
+        _ if credential.is_template() => (Verdict::NeedsReauthorization, NOT_CONNECTED),
+        _ if credential.missing_grant(now).is_some() => {
+            (Verdict::NeedsReauthorization, GRANT_ENDED)
+        }
+        // Its reader has made it due.
+        _ if credential.is_connection() && has_no_token && verdict == Verdict::Fresh => {
+            (Verdict::Pending, "there is no value yet")
+        }
         None => (verdict, "there is no value yet"),
         Some(value) if value.is_expired(now) && !planted(Bug::NoExpiry) => {
             // An expired value takes precedence over temporary problems.
@@ -126,7 +138,7 @@ pub(crate) fn build(
 
     // For the revision, each value is replaced by the position of the command that set it. So the
     // revision changes with the value, and reveals nothing about it.
-    let public = assemble(inputs, catalog, &environment, |credential| {
+    let public = assemble(inputs, catalog, &environment, now, |credential| {
         let mut outcome = opened[&credential.id].clone();
         let position = credential.value.as_ref().map(|v| v.position);
         for value in outcome.iter_mut().flat_map(BTreeMap::values_mut) {
@@ -137,7 +149,7 @@ pub(crate) fn build(
     let revision = format!("{:016x}", xxh3_64(&public.encode_to_vec()));
     let environment_revision = environment_revision(public);
 
-    let mut bundle = assemble(inputs, catalog, &environment, |credential| {
+    let mut bundle = assemble(inputs, catalog, &environment, now, |credential| {
         opened[&credential.id].clone()
     });
     bundle.generation = inputs.generation.0;
@@ -178,6 +190,7 @@ fn environment_revision(mut public: v1::Bundle) -> u64 {
     public.routes.clear();
     public.problems.clear();
     public.api_rules.clear();
+    public.logins.clear();
     xxh3_64(&public.encode_to_vec()).max(1)
 }
 
@@ -210,6 +223,7 @@ fn assemble(
     inputs: &Inputs,
     catalog: &Catalog,
     environment: &Environment,
+    now: UnixMs,
     value: impl Fn(&Credential) -> Opened,
 ) -> v1::Bundle {
     let token =
@@ -281,7 +295,13 @@ fn assemble(
         let profile = profile.filter(|profile| profile.has_api_rules())?;
         Some(encode::api_rules(provider.name.as_str(), profile))
     });
+    let logins = inputs.attached.iter().filter_map(|attached| {
+        let user = inputs.sandbox.user.as_ref()?;
+        let why = attached.credentials.first()?.missing_grant(now)?;
+        Some(encode::login(&attached.provider, user, why))
+    });
     let mut bundle = v1::Bundle {
+        logins: logins.collect(),
         api_rules: api_rules.collect(),
         sandbox: inputs.sandbox.id.to_string(),
         routes,

@@ -70,8 +70,11 @@ impl BuiltBundle {
     }
 
     fn attributes(&self) -> Attributes {
+        let mut providers = self.inputs.sandbox.providers.clone();
+        let connections = self.inputs.credentials().filter(|c| c.is_connection());
+        providers.extend(connections.map(|credential| credential.id.provider));
         Attributes {
-            providers: self.inputs.sandbox.providers.clone(),
+            providers,
             next_expiry: self
                 .encoded
                 .as_ref()

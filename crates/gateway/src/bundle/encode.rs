@@ -1,9 +1,11 @@
 //! Encodes the parts of a bundle.
 
+use evermint_core::connector::{MissingGrant, UserId};
 use evermint_core::credential::Verdict;
 use evermint_core::environment::{Plain, Problem, Variable};
 use evermint_core::profile::binding::Binding;
 use evermint_core::profile::{Auth, Profile};
+use evermint_core::provider::Provider;
 use evermint_proto::v1;
 use evermint_proto::v1::auth::Place;
 
@@ -92,5 +94,17 @@ pub(crate) fn problem(problem: &Problem) -> v1::Problem {
         provider: problem.provider.clone(),
         key: problem.key.clone(),
         cause: problem.cause.clone(),
+    }
+}
+
+/// The login that `user` has to make for a connector.
+pub(crate) fn login(connector: &Provider, user: &UserId, why: MissingGrant) -> v1::LoginRequired {
+    let (name, settings) = (&connector.name, connector.connector.as_ref());
+    v1::LoginRequired {
+        connector: name.to_string(),
+        user: user.to_string(),
+        grant: <&str>::from(why).to_owned(),
+        connect_url: settings.map(|c| c.connect_url.clone()).unwrap_or_default(),
+        link_path: format!("/v1/connectors/{name}/links"),
     }
 }

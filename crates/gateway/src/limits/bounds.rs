@@ -41,6 +41,8 @@ pub struct Bounds {
     pub providers: usize,
     /// Maximum number of credentials in a workspace.
     pub credentials: usize,
+    /// Maximum number of connections of users in a workspace. They count as neither providers nor credentials.
+    pub users: usize,
     /// Maximum number of routes in a workspace.
     pub routes: usize,
     /// Maximum number of sandboxes in a workspace.
@@ -85,6 +87,7 @@ impl Default for Bounds {
             failed_logins_burst: 100,
             providers: 20_000,
             credentials: 100_000,
+            users: 1_000_000,
             routes: 1_000,
             sandboxes: 100_000,
             profiles: 500,

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use evermint_core::command::{Command, ConfigureRefresh};
-use evermint_core::id::Workspace;
+use evermint_core::command::{Command, ConfigureRefresh, CreateProvider};
+use evermint_core::id::{ProviderId, Workspace};
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
 
@@ -18,7 +18,7 @@ use crate::reason::Reason;
 /// `RESOURCE_EXHAUSTED`.
 pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result<(), Error> {
     let credentials_fit = |workspace: &Workspace, new: usize| {
-        let all = state.credentials.len();
+        let all = state.credentials.len() - state.connection_count();
         let count = || of(state, workspace).map(|p| p.credentials.len()).sum();
         room("credentials", new, bounds.credentials, all, count)
     };
@@ -28,12 +28,30 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
         }
         Some(_) | None => Ok(()),
     };
+    let provider_fits = |c: &CreateProvider| {
+        let all = state.providers.len() - state.connection_count();
+        let count = || of(state, &c.workspace).count();
+        room("providers", 1, bounds.providers, all, count)?;
+        credentials_fit(&c.workspace, c.credentials.len() + c.refreshes.len())
+    };
+    let users_fit = |connector: ProviderId, new: usize| {
+        let workspace = state.providers.get(&connector).map(|p| &p.workspace);
+        let connections = state.providers.values().filter(|p| p.connection.is_some());
+        let count = || {
+            connections
+                .filter(|p| Some(&p.workspace) == workspace)
+                .count()
+        };
+        room("users", new, bounds.users, state.connection_count(), count)
+    };
     match command {
-        Command::CreateProvider(c) => {
-            let all = state.providers.len();
-            let count = || of(state, &c.workspace).count();
-            room("providers", 1, bounds.providers, all, count)?;
-            credentials_fit(&c.workspace, c.credentials.len() + c.refreshes.len())
+        Command::CreateProvider(c) => provider_fits(c),
+        Command::CreateConnector(c) => provider_fits(&c.provider),
+        Command::Connect(c) => users_fit(c.connector, c.is_new.into()),
+        Command::ImportConnections(c) => {
+            let users = c.grants.iter().map(|grant| &grant.user);
+            let new = users.filter(|user| state.connection(c.connector, user).is_none());
+            users_fit(c.connector, new.count())
         }
         Command::UpdateProvider(c) => {
             let Some(provider) = state.providers.get(&c.id) else {
@@ -69,7 +87,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
 
 fn of<'a>(state: &'a State, workspace: &'a Workspace) -> impl Iterator<Item = &'a Arc<Provider>> {
     let providers = state.providers.values();
-    providers.filter(move |p| p.workspace == *workspace)
+    providers.filter(move |p| p.workspace == *workspace && p.connection.is_none())
 }
 
 /// Checks one quota. The objects of the workspace are counted only if all workspaces together hold more

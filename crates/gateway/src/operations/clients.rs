@@ -36,6 +36,8 @@ pub(crate) struct NewClient {
     pub(crate) credentials: Vec<(Name, Option<CredentialKey>)>,
     /// It may also read the providers with all of these labels.
     pub(crate) labels: Labels,
+    /// The connector of which it is the app, in place of credentials and labels.
+    pub(crate) connector: Option<Name>,
     /// `None` for a generated secret.
     pub(crate) login: Option<ClientAuthMethod>,
     pub(crate) networks: Vec<IpNetwork>,
@@ -77,9 +79,16 @@ impl Operations {
         let rule = new.login.as_ref().and_then(ClientAuthMethod::identity);
         self.check_identity_rule(call, &new.workspace, rule).await?;
         let rule = rule.cloned().map(|rule| (new.workspace.clone(), rule));
-        let credentials = self
+        let mut credentials = self
             .bindings(&new.workspace, &new.name, new.credentials, &new.narrowings)
             .await?;
+        if let Some(name) = &new.connector {
+            credentials.push(ClientBinding {
+                provider: self.find_connector(&new.workspace, name).await?.id,
+                key: None,
+                narrowed: None,
+            });
+        }
         let (login, secret) = match new.login {
             Some(login) => (login, None),
             None => {
@@ -121,7 +130,14 @@ impl Operations {
         let mut credentials = Vec::with_capacity(named.len());
         for (provider, key) in named {
             let narrow = narrowings.get(&provider).cloned().unwrap_or_default();
-            let provider = self.find::<Provider>(workspace, &provider).await?;
+            let provider = self.find_source(workspace, &provider).await?;
+            if provider.connector.is_some() {
+                let problem = format!(
+                    "names the connector {0}, whose client also manages its connections; create one with --connector {0}",
+                    provider.name
+                );
+                return Err(error::invalid_field("credentials", &problem));
+            }
             credentials.push(ClientBinding {
                 provider: provider.id,
                 narrowed: self.narrowed(&provider, key.as_ref(), narrow, client)?,

@@ -6,7 +6,9 @@
 
 pub(crate) mod clients;
 pub(crate) mod cluster;
+pub(crate) mod connectors;
 pub(crate) mod idempotency;
+pub(crate) mod login;
 mod objects;
 pub(crate) mod page;
 pub(crate) mod profiles;
@@ -17,8 +19,8 @@ pub(crate) mod resources;
 pub(crate) mod routes;
 pub(crate) mod sandboxes;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::command::{Answer, Command, Done, Refusal};
@@ -36,6 +38,7 @@ use crate::bundle::cache::BundleCache;
 use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 use crate::limits::quotas;
+use crate::operations::login::address::LoginConfig;
 use crate::operations::reads::{assertions, client_reads};
 use crate::operations::sandboxes::calls::records::CallRecords;
 use crate::ports::Ports;
@@ -55,6 +58,9 @@ pub(crate) struct Operations {
     pub(crate) ports: Ports,
     pub(crate) replica: Arc<ReplicaState>,
     pub(crate) bundles: Arc<BundleCache>,
+    pub(crate) login: LoginConfig,
+    /// The connections for which this replica is proposing a mint.
+    demands: Mutex<HashSet<CredentialId>>,
     calls: CallRecords,
     quotas: Bounds,
     dry_runs: Semaphore,
@@ -96,6 +102,8 @@ impl Operations {
                 Arc::clone(&ports.keyring),
                 Arc::clone(&ports.catalog),
             ),
+            login: Default::default(),
+            demands: Default::default(),
             calls: CallRecords::new(&*ports.control),
             ports,
             replica,
@@ -118,6 +126,8 @@ impl Operations {
             },
             replica,
             bundles: Arc::clone(&self.bundles),
+            login: self.login.clone(),
+            demands: Default::default(),
             calls: CallRecords::new(&*self.ports.control),
             quotas: self.quotas.clone(),
             dry_runs: Semaphore::new(0),

@@ -24,16 +24,16 @@ pub(crate) trait Object: Sized + 'static {
 }
 
 macro_rules! objects {
-    ($($object:ident: $kind:ident, $named:ident, $all:ident;)*) => {$(
+    ($($object:ident: $kind:ident, $named:ident, $all:ident, $is_one:expr;)*) => {$(
         impl Object for $object {
             const KIND: Kind = Kind::$kind;
 
             fn named<'a>(state: &'a State, workspace: &Workspace, name: &Name) -> Option<&'a Arc<Self>> {
-                state.$named(workspace, name)
+                state.$named(workspace, name).filter(|object| $is_one(object))
             }
 
             fn all(state: &State) -> impl Iterator<Item = &Arc<Self>> {
-                state.$all.values()
+                state.$all.values().filter(|object| $is_one(object))
             }
 
             fn workspace(&self) -> &Workspace {
@@ -48,9 +48,10 @@ macro_rules! objects {
 }
 
 objects! {
-    OAuthClient: Client, client_named, clients;
-    Provider: Provider, provider_named, providers;
-    Sandbox: Sandbox, sandbox_named, sandboxes;
+    OAuthClient: Client, client_named, clients, |_| true;
+    // Connectors have their own operations.
+    Provider: Provider, provider_named, providers, Provider::is_plain;
+    Sandbox: Sandbox, sandbox_named, sandboxes, |_| true;
 }
 
 impl Operations {
@@ -119,6 +120,17 @@ impl Operations {
             position: state.meta.position,
             state,
         })
+    }
+
+    /// Looks up a provider or a connector, which sandboxes and routes use alike.
+    pub(super) async fn find_source(
+        &self,
+        workspace: &Workspace,
+        name: &Name,
+    ) -> Result<Arc<Provider>, Error> {
+        let look_up = |state: &State| state.provider_named(workspace, name).cloned();
+        let found = self.replica.find(look_up).await?;
+        found.ok_or_else(|| error::not_found(Kind::Provider, name))
     }
 
     /// Looks up the object that a write changes.

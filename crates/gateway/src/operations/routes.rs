@@ -6,7 +6,7 @@ use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
 use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::provider::{Provider, Route};
+use evermint_core::provider::Route;
 use evermint_core::state::State;
 use evermint_proto::v1;
 
@@ -46,7 +46,7 @@ impl Operations {
         new: NewRoute,
     ) -> Result<Written<StoredRoute>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
-        let provider = self.find::<Provider>(&workspace, &new.provider).await?;
+        let provider = self.find_source(&workspace, &new.provider).await?;
         let found = self.profile_of(&provider);
         let (mut credential, mut problem) = (new.credential, None);
         if let Some(profile) = found.as_ref().map(CatalogEntry::profile) {
@@ -114,6 +114,7 @@ impl Operations {
             workspace: Some(workspace),
             provider: Some(input.provider.name.clone()),
             key: Some(credential.ok_or_else(lacking)?.id.key.clone()),
+            user: None,
         };
         self.replica.prepare_read().await?;
         let live = Box::pin(self.live_token(call, &name)).await?;

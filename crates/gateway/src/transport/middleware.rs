@@ -130,6 +130,11 @@ impl Middleware {
         }
         let caller = match method.callers {
             AllowedCallers::Anyone => Caller::Anyone,
+            AllowedCallers::ClientOr(_) => {
+                wanted.purpose = Purpose::Token;
+                let reader = self.authenticator.identify_reader(&credentials, &wanted);
+                reader.await?
+            }
             _ => self.authenticator.identify(&credentials, &wanted).await?,
         };
         Ok((method, caller))

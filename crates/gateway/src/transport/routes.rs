@@ -17,11 +17,12 @@ use tonic::Status;
 use tonic::server::NamedService;
 use tower_service::Service;
 
-use crate::api::http::tokens;
+use crate::api::http::{login_pages, tokens};
 use crate::api::{self, oauth};
 use crate::auth::client::TOKEN_PATH;
 use crate::auth::policy;
 use crate::error;
+use crate::operations::login::PAGES;
 use crate::transport::browser;
 use crate::transport::http::HttpServer;
 
@@ -58,6 +59,10 @@ impl Routes {
 
     /// Each kind of request has its own future, so that none is as large as the largest.
     pub(crate) fn answer(self: Arc<Self>, request: Request) -> BoxFuture<'static, Response> {
+        // These pages are for browsers that come from other sites.
+        if request.uri().path().starts_with(PAGES) {
+            return Box::pin(login_pages::answer(Arc::clone(&self.server), request));
+        }
         if let Some(refused) = self.refuse_web_page(&request) {
             return Box::pin(std::future::ready(refused));
         }

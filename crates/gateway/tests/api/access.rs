@@ -95,17 +95,25 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
         ("id", "x"),
         ("provider", "x"),
         ("sandbox", "x"),
+        ("connector", "x"),
+        ("user", "x"),
         ("credential_key", "K"),
         ("type", "generic"),
         ("model", "m"),
     ] {
-        if let Some(field) = number(name) {
+        // A client has credentials or a connector.
+        let is_wanted = name != "connector" || method.path.contains(".Connectors/");
+        if let Some(field) = number(name).filter(|_| is_wanted) {
             text(field, value);
         }
     }
     // A client needs at least one credential; in other requests, this field is a map.
     if method.path == "/evermint.v1.Clients/CreateClient" {
         text(number("credentials").unwrap(), "x");
+    }
+    // A grant has a user and a refresh token.
+    if let Some(grants) = number("grants") {
+        text(grants, "\n\u{1}x\u{12}\u{1}x");
     }
     // An attachment is a message whose first field names the provider.
     if let Some(attachment) = number("attachment") {
@@ -132,7 +140,9 @@ fn may(operator: &Operator, method: &MethodPolicy, about: About) -> bool {
     let needed = match method.callers {
         AllowedCallers::Anyone => return true,
         AllowedCallers::Sandbox => return false,
-        AllowedCallers::Operator(role) | AllowedCallers::SandboxOr(role) => role,
+        AllowedCallers::Operator(role)
+        | AllowedCallers::SandboxOr(role)
+        | AllowedCallers::ClientOr(role) => role,
     };
     let needs_admin = about == About::Wide && method.place == RoleScope::WorkspaceOrPlatform;
     let needed = if needs_admin { Admin } else { needed };

@@ -73,6 +73,7 @@ fn write_elsewhere(harness: &Harness) -> u64 {
         providers: Vec::new(),
         identity: None,
         ttl_ms: None,
+        user: None,
     }));
     harness.cluster.committed().meta.position.0
 }

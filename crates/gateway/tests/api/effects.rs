@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 use crate::access::guarded;
 use crate::calls::{answer, bearer, sandbox_token};
 use crate::clients::http;
+use crate::connectors::{self, Browser, Issuer};
 use crate::harness::{Harness, client_credentials, credentials, strings};
 use crate::idp::{AUDIENCE, ISSUER, claims};
 use crate::json::JsonApi;
@@ -41,7 +42,12 @@ const OPERATORS: [(&str, [CallerRole; 2]); 8] = [
 ];
 
 /// Methods that change nothing and return no secrets. Readers may call them.
-const HARMLESS: [&str; 18] = [
+const HARMLESS: [&str; 23] = [
+    "Logins/GetLoginSettings",
+    "Connectors/GetConnector",
+    "Connectors/ListConnectors",
+    "Connectors/GetConnection",
+    "Connectors/ListConnections",
     "Resources/ExportResources",
     "Calls/ListCalls",
     "Providers/ListProviders",
@@ -78,6 +84,8 @@ struct Now {
     workspace: &'static str,
     /// Another number for each call.
     n: usize,
+    /// Ends a login, for the calls that do that.
+    confirmation: String,
 }
 
 impl Now {
@@ -166,6 +174,75 @@ const ACTS: &[Act] = &[
     }),
     act("Providers/DeleteProvider", Maintainer, &[Change], |now| {
         named(now, "spare")
+    }),
+    act(
+        "Logins/CreateProviderLink",
+        Maintainer,
+        &[Change, ReturnSecret],
+        provider_link,
+    ),
+    act("Logins/ConfirmProviderLink", Maintainer, &[Change], |now| {
+        let request = v1::ConfirmProviderLinkRequest {
+            workspace: now.workspace(),
+            provider: format!("login-{}", now.n),
+            confirmation: now.confirmation.clone(),
+        };
+        request.encode_to_vec()
+    }),
+    act("Connectors/CreateConnector", Maintainer, &[Change], |now| {
+        connector(now, &format!("app-{}", now.n))
+    }),
+    act("Connectors/UpdateConnector", Maintainer, &[Change], |now| {
+        let request = v1::UpdateConnectorRequest {
+            workspace: now.workspace(),
+            name: "app".to_owned(),
+            credentials: credentials(&[("client_secret", &format!("live-{}", now.n))]),
+            ..Default::default()
+        };
+        request.encode_to_vec()
+    }),
+    // The address to which users are sent.
+    act("Connectors/UpdateConnector", Editor, &[Change], |now| {
+        let request = v1::UpdateConnectorRequest {
+            workspace: now.workspace(),
+            name: "app".to_owned(),
+            connect_url: Some(format!("https://{}.example", now.n)),
+            ..Default::default()
+        };
+        request.encode_to_vec()
+    }),
+    act("Connectors/DeleteConnector", Maintainer, &[Change], |now| {
+        named(now, "unused")
+    }),
+    act(
+        "Connectors/CreateLink",
+        Editor,
+        &[Change, ReturnSecret],
+        connection,
+    ),
+    act("Connectors/ConfirmLink", Editor, &[Change], |now| {
+        let request = v1::ConfirmLinkRequest {
+            workspace: now.workspace(),
+            connector: "app".to_owned(),
+            user: "ann".to_owned(),
+            confirmation: now.confirmation.clone(),
+        };
+        request.encode_to_vec()
+    }),
+    act(
+        "Connectors/DeleteConnection",
+        Maintainer,
+        &[Change],
+        connection,
+    ),
+    act(
+        "Connectors/RotateConnection",
+        Maintainer,
+        &[Change],
+        connection,
+    ),
+    act("Connectors/ImportConnections", Editor, &[Change], |now| {
+        import(now, &format!("user-{}", now.n))
     }),
     act("Profiles/ImportProfiles", Editor, &[Change], |now| {
         profiles(now, false, &format!("profile-{}", now.n))
@@ -486,6 +563,56 @@ fn client(now: &Now, name: &str) -> Vec<u8> {
     request.encode_to_vec()
 }
 
+fn connector(now: &Now, name: &str) -> Vec<u8> {
+    let mut request = connectors::request(name);
+    request.workspace = now.workspace();
+    request.refresh.get_or_insert_default().revoke_url.clear();
+    request.encode_to_vec()
+}
+
+/// The request of each method about one user.
+fn connection(now: &Now) -> Vec<u8> {
+    let request = v1::DeleteConnectionRequest {
+        workspace: now.workspace(),
+        connector: "app".to_owned(),
+        user: "ann".to_owned(),
+    };
+    request.encode_to_vec()
+}
+
+fn import(now: &Now, user: &str) -> Vec<u8> {
+    let request = v1::ImportConnectionsRequest {
+        workspace: now.workspace(),
+        connector: "app".to_owned(),
+        grants: vec![v1::ImportedGrant {
+            user: user.to_owned(),
+            refresh_token: "live-grant".to_owned(),
+            ..Default::default()
+        }],
+    };
+    request.encode_to_vec()
+}
+
+fn provider_link(now: &Now) -> Vec<u8> {
+    let request = v1::CreateProviderLinkRequest {
+        workspace: now.workspace(),
+        ..connectors::provider_link(&format!("login-{}", now.n))
+    };
+    request.encode_to_vec()
+}
+
+/// Makes the login that `act` confirms, and returns its confirmation.
+async fn log_in(harness: &Harness, token: &str, act: &Act, now: &Now) -> String {
+    let (path, request) = match act.path.starts_with("Logins/") {
+        true => ("/evermint.v1.Logins/CreateProviderLink", provider_link(now)),
+        false => ("/evermint.v1.Connectors/CreateLink", connection(now)),
+    };
+    let created = answer(&harness.channel, path, Some(&bearer(token)), request).await;
+    // Both answers begin with the same fields.
+    let link = v1::CreateProviderLinkResponse::decode(&*created.unwrap()).unwrap();
+    Browser::default().log_in(harness, &link.url, "good").await
+}
+
 /// The workspaces that a call changed, or the cluster, and whether its answer has a secret.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Effect {
@@ -507,6 +634,13 @@ fn objects(state: &State, workspace: &str) -> impl PartialEq + use<> {
         Vec::from_iter(routes.filter(|r| r.workspace == workspace).cloned()),
         Vec::from_iter(sandboxes.filter(|s| s.workspace == workspace).cloned()),
         Vec::from_iter(clients.filter(|c| c.workspace == workspace).cloned()),
+        Vec::from_iter(
+            state
+                .logins
+                .values()
+                .filter(|l| l.workspace == workspace)
+                .cloned(),
+        ),
         Vec::from_iter(state.profiles_in(Scope::Workspace(workspace)).cloned()),
     )
 }
@@ -553,7 +687,9 @@ async fn call(
         }
     };
     let has = |secret: &&[u8]| answer.windows(secret.len()).any(|part| part == *secret);
-    Ok(SECRETS.iter().any(has))
+    let text = String::from_utf8_lossy(&answer);
+    let has_link = text.replace("/connect/callback", "").contains("/connect/");
+    Ok(has_link || SECRETS.iter().any(has))
 }
 
 /// Creates everything that calls need and may have deleted or changed.
@@ -562,6 +698,7 @@ async fn restore(harness: &Harness, workspace: &'static str) {
         state: harness.cluster.committed(),
         workspace,
         n: 0,
+        confirmation: String::new(),
     };
     for (path, request) in [
         ("Providers/CreateProvider", provider(&now(), "p")),
@@ -577,6 +714,11 @@ async fn restore(harness: &Harness, workspace: &'static str) {
         ("Sandboxes/AttachProvider", attachment(&now(), "p")),
         ("Sandboxes/DetachProvider", attachment(&now(), "spare")),
         ("Clients/CreateClient", client(&now(), "spare")),
+        ("Connectors/CreateConnector", connector(&now(), "app")),
+        ("Connectors/CreateConnector", connector(&now(), "unused")),
+        // A new connection has no rotation that is due.
+        ("Connectors/DeleteConnection", connection(&now())),
+        ("Connectors/ImportConnections", import(&now(), "ann")),
         ("Profiles/ImportProfiles", profiles(&now(), false, "spare")),
         ("Profiles/ImportProfiles", profiles(&now(), true, "spare")),
     ] {
@@ -620,6 +762,7 @@ enum Api {
 async fn try_all_acts(api: Api) {
     let (harness, signer) = guarded().await;
     harness.finish_upgrade();
+    let _issuer = Issuer::of_logins(&harness);
     let json = match api {
         Api::Grpc => None,
         Api::Json => Some(JsonApi::of(&harness).await),
@@ -670,11 +813,17 @@ async fn try_all_acts(api: Api) {
             secret: is_allowed && act.does.contains(&ReturnSecret),
         };
 
-        let now = Now {
+        let mut now = Now {
             state: harness.cluster.committed(),
             workspace: WORKSPACES[place],
             n: n + 1,
+            confirmation: String::new(),
         };
+        if act.path.contains("/Confirm") {
+            // All tokens are those of one person.
+            now.confirmation = log_in(&harness, &tokens[OPERATORS.len() - 1], act, &now).await;
+            now.state = harness.cluster.committed();
+        }
         let done = call(&harness, json.as_ref(), &tokens[operator], act, &now).await;
         let after = harness.cluster.committed();
         let has_changed = |w: &&str| objects(&now.state, w) != objects(&after, w);
@@ -863,7 +1012,7 @@ fn every_method_for_operators_is_tried_or_harmless() {
         };
         assert_eq!((is_tried, is_harmless), expected, "{path}");
         assert!(
-            !is_harmless || method.callers == AllowedCallers::Operator(Reader),
+            !is_harmless || method.callers.role() == Some(Reader),
             "{path}"
         );
     }

@@ -56,7 +56,11 @@ impl Harness {
 
     /// Starts another replica of the same cluster.
     pub(crate) async fn beside(&self) -> Self {
-        Self::over(self.cluster.clone(), self.cluster.ports(), config()).await
+        self.beside_with(config()).await
+    }
+
+    pub(crate) async fn beside_with(&self, config: Config) -> Self {
+        Self::over(self.cluster.clone(), self.cluster.ports(), config).await
     }
 
     /// Lets the cluster use all features of this version.
@@ -183,6 +187,7 @@ pub(crate) fn config() -> Config {
         tls: None,
         balancers: Vec::new(),
         local: LocalApi::default(),
+        login: Default::default(),
     }
 }
 

@@ -11,6 +11,7 @@ mod certificates;
 mod client_reads;
 mod clients;
 mod cluster;
+mod connectors;
 mod diagnosis;
 mod effects;
 mod harness;

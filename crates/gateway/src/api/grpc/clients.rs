@@ -32,11 +32,15 @@ impl Clients for Services {
         let name = fields.parse("name", &request.name);
         let credentials = credentials(&mut fields, "credentials", &request.credentials);
         fields.labels(&request.labels);
-        if request.credentials.is_empty() && request.labels.is_empty() {
-            fields.problem(
+        let connector = fields.optional("connector", &request.connector);
+        let reads_providers = !(request.credentials.is_empty() && request.labels.is_empty());
+        match (reads_providers, request.connector.is_empty()) {
+            (false, true) => fields.problem(
                 "credentials",
-                "must name at least one provider, unless there are labels",
-            );
+                "must name at least one provider, unless there are labels or a connector",
+            ),
+            (true, false) => fields.problem("connector", "excludes credentials and labels"),
+            (true, true) | (false, false) => {}
         }
         let narrowings = narrowings(&mut fields, request.narrowings, &credentials);
         let networks = fields.list("networks", &request.networks, limit::NETWORKS);
@@ -48,6 +52,7 @@ impl Clients for Services {
                 credentials,
                 narrowings,
                 labels: request.labels,
+                connector: connector?,
                 login,
                 networks,
                 min_lifetime: duration(request.min_lifetime_ms),
@@ -325,7 +330,8 @@ pub(super) fn encode_identity(identity: &IdentityRule) -> v1::IdentityLogin {
 pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Client {
     let config = &client.config;
     let credential = |binding: &ClientBinding| {
-        let provider = &state.providers.get(&binding.provider)?.name;
+        let provider = state.providers.get(&binding.provider);
+        let provider = &provider.filter(|provider| provider.is_plain())?.name;
         Some(match &binding.key {
             Some(key) => format!("{provider}/{key}"),
             None => provider.to_string(),
@@ -367,6 +373,6 @@ pub(super) fn encode(state: &State, client: &OAuthClient, now: UnixMs) -> v1::Cl
         expires_at_ms: config.expires_at.map(|end| end.0),
         created_at_ms: client.created_at.0,
         login: Some(login),
-        connector: String::new(),
+        connector: super::encode::text(client.connector(state).map(|c| &c.name)),
     }
 }

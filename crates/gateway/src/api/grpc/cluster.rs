@@ -159,8 +159,8 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
         placement_version: state.meta.placement_version,
         unowned_shards: shards.saturating_sub(owned.values().sum()),
         counts: Some(v1::Counts {
-            providers: state.providers.len() as u64,
-            credentials: state.credentials.len() as u64,
+            providers: (state.providers.len() - state.connection_count()) as u64,
+            credentials: (state.credentials.len() - state.connection_count()) as u64,
             tickets: state.ticketed().count() as u64,
             routes: state.routes.len() as u64,
             sandboxes: state.sandboxes.len() as u64,

@@ -5,6 +5,7 @@ mod audit;
 mod bundles;
 mod clients;
 mod cluster;
+mod connectors;
 pub(crate) mod encode;
 mod inference;
 mod keys;

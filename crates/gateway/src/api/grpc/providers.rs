@@ -102,6 +102,7 @@ impl Providers for Services {
             options: RegistrationOptions {
                 allow_long_lived: request.allow_long_lived,
                 skip_check: request.skip_check,
+                login: None,
             },
         };
         let (workspace, name) = fields.finish(|| Some((workspace?, name?)))?;
@@ -173,11 +174,12 @@ pub(super) fn new_provider(
         options: RegistrationOptions {
             allow_long_lived: request.allow_long_lived,
             skip_check: request.skip_check,
+            login: None,
         },
     })
 }
 
-fn values(
+pub(super) fn values(
     fields: &mut RequestValidator,
     credentials: BTreeMap<String, v1::StaticCredential>,
 ) -> BTreeMap<String, PlainValue> {

@@ -1,5 +1,6 @@
-//! The HTTP API, on the same port as gRPC: OAuth 2.0, and reads of single tokens.
+//! The HTTP API, on the same port as gRPC: OAuth 2.0, reads of single tokens, and the pages of logins.
 
+pub(crate) mod login_pages;
 pub(crate) mod response;
 pub(crate) mod tokens;
 

@@ -24,6 +24,19 @@ const CAPACITY: usize = 2_048;
 struct Refused<'a> {
     error: &'a str,
     error_description: String,
+    #[serde(flatten)]
+    login: Option<Login<'a>>,
+}
+
+/// The login that a user has to make.
+#[derive(Serialize)]
+struct Login<'a> {
+    connector: &'a str,
+    user: &'a str,
+    grant: &'a str,
+    link_path: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    connect_url: &'a str,
 }
 
 /// The status of an error with this code.
@@ -50,6 +63,13 @@ pub(crate) fn refuse(error: &Error, status: StatusCode, word: &str) -> Response 
     let body = Refused {
         error: word,
         error_description: printable(&error.message),
+        login: error.login.as_deref().map(|login| Login {
+            connector: &login.connector,
+            user: &login.user,
+            grant: &login.grant,
+            link_path: &login.link_path,
+            connect_url: &login.connect_url,
+        }),
     };
     let mut response = json(status, &body);
     let headers = response.headers_mut();
@@ -74,6 +94,7 @@ pub(crate) fn not_found() -> Response {
     let body = Refused {
         error: "not-found",
         error_description: "unknown path; /openapi.json lists the paths of this server".to_owned(),
+        login: None,
     };
     json(StatusCode::NOT_FOUND, &body)
 }

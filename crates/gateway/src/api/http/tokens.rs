@@ -73,6 +73,9 @@ pub(super) struct Parameters {
     wait: u64,
     /// Chooses among clients that accept the same identity token.
     client_id: Option<String>,
+    /// The user whose token is wanted from a connector.
+    #[serde(default)]
+    user: String,
 }
 
 /// A token in JSON.
@@ -119,11 +122,13 @@ async fn answer(
     let workspace = fields.optional("workspace", given);
     let provider = fields.optional("provider", &names.provider);
     let key = fields.optional("key", &names.key);
+    let user = fields.optional("user", parameters.as_ref().map_or("", |p| &p.user));
     let (parameters, name) = fields.finish(|| {
         let name = TokenName {
             workspace: workspace?,
             provider: provider?,
             key: key?,
+            user: user?,
         };
         Some((parameters?, name))
     })?;

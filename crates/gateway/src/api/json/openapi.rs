@@ -110,6 +110,7 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
         AllowedCallers::Sandbox => "sandbox".to_owned(),
         AllowedCallers::Operator(role) => role.to_string(),
         AllowedCallers::SandboxOr(role) => format!("sandbox, {role}"),
+        AllowedCallers::ClientOr(role) => format!("connector's client, {role}"),
     };
     let (first, rest) = method.name().split_at(1);
     let mut operation = json!({

@@ -2,7 +2,7 @@
 //! ([RFC 8414](https://www.rfc-editor.org/rfc/rfc8414)).
 //!
 //! A client gets the current token of a credential, with its remaining lifetime. A request does not mint,
-//! unless the client needs a longer lifetime.
+//! unless the client needs a longer lifetime, or the token is that of an idle connection.
 
 mod request;
 
@@ -92,6 +92,8 @@ fn refuse(error: &Error, form: &Form) -> Response {
     let bad = StatusCode::BAD_REQUEST;
     let (status, word) = match status {
         _ if error.reason == Reason::UnsupportedGrantType => (bad, "unsupported_grant_type"),
+        // OpenID Connect Core §3.1.2.6.
+        _ if error.reason == Reason::LoginRequired => (bad, "interaction_required"),
         // A subject token that is not accepted makes the request invalid (RFC 8693 §2.2.2).
         StatusCode::UNAUTHORIZED if form.is_exchange() => (bad, "invalid_request"),
         StatusCode::UNAUTHORIZED => (status, "invalid_client"),

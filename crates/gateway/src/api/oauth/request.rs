@@ -5,6 +5,7 @@
 use std::borrow::Cow;
 
 use axum::http::{HeaderMap, header};
+use evermint_core::connector::UserId;
 use evermint_core::secret::Secret;
 use url::form_urlencoded;
 
@@ -80,12 +81,15 @@ impl Form {
         fields.finish(|| Some(form))
     }
 
-    /// Takes a missing `client_id` from the query of the token URL: some programs send none with an identity token.
+    /// Takes a missing `client_id` or `user` from the query of the token URL: some programs send no id with an identity
+    /// token, and many cannot add a parameter to the form.
     pub(super) fn complete(&mut self, query: &str) {
-        let id = parameters(query.as_bytes()).find(|(name, _)| name == "client_id");
-        let ids = id.map(|(name, id)| (name.into_owned(), Secret::from(id.into_owned())));
-        // Of two parameters with one name, the first counts.
-        self.0.extend(ids);
+        for wanted in ["client_id", "user"] {
+            let found = parameters(query.as_bytes()).find(|(name, _)| name == wanted);
+            let found = found.map(|(name, text)| (name.into_owned(), text.into_owned().into()));
+            // Of two parameters with one name, the first counts.
+            self.0.extend(found);
+        }
     }
 
     fn get(&self, name: &str) -> Option<&Secret> {
@@ -157,10 +161,17 @@ impl TokenRequest {
             }
             None => return Err(invalid_field("grant_type", "is missing")),
         };
+        let user = form.text("user").filter(|user| !user.is_empty());
+        let user = user.map(str::parse::<UserId>).transpose();
+        let user = user.map_err(|problem| invalid_field("user", problem))?;
+        let for_user = |name| TokenName {
+            user: user.clone(),
+            ..name
+        };
         let Some((field, text, _)) = form.name() else {
             return Ok(Self {
                 login,
-                name: TokenName::default(),
+                name: for_user(TokenName::default()),
                 by_scope: None,
             });
         };
@@ -168,8 +179,8 @@ impl TokenRequest {
         let by_scope = scope.and_then(|scope| name("scope", scope.trim()).ok());
         Ok(Self {
             login,
-            name: name(field, text).or_else(|error| by_scope.clone().ok_or(error))?,
-            by_scope,
+            name: for_user(name(field, text).or_else(|error| by_scope.clone().ok_or(error))?),
+            by_scope: by_scope.map(for_user),
         })
     }
 }
@@ -244,6 +255,7 @@ fn name(field: &'static str, text: &str) -> Result<TokenName, Error> {
             workspace: None,
             provider: Some(provider?),
             key: key?,
+            user: None,
         })
     })
 }

@@ -334,6 +334,7 @@ mod tests {
             attachments: Default::default(),
             expires_at: None,
             set: String::new(),
+            user: None,
         }
     }
 

@@ -44,6 +44,8 @@ impl Operations {
         let start = page.after.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let rest = state.credentials.range((start, Bound::Unbounded));
         let rest = rest.filter(|(_, c)| workspace.is_none_or(|w| *w == c.workspace));
+        // Connections have their own list.
+        let rest = rest.filter(|(_, c)| !c.is_connection() && !c.is_template());
         let (items, has_more) = page.take(rest.map(|(_, credential)| Arc::clone(credential)));
         let next = items.last().filter(|_| has_more).map(|c| c.id.clone());
         Ok(List { items, next, state })

@@ -32,6 +32,7 @@ use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::refresh::dry_run::DryRunDeadline;
 use crate::operations::refresh::grants::{Draft, keeps_grants};
+use crate::operations::refresh::login::DeferredLogin;
 use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
@@ -71,13 +72,15 @@ pub(crate) struct ProviderChanges {
     pub(crate) options: RegistrationOptions,
 }
 
-/// Checks that the caller disables.
+/// How material is checked.
 #[derive(Default)]
 pub(crate) struct RegistrationOptions {
     /// Accepts private keys, client secrets and refresh tokens as static credentials.
     pub(crate) allow_long_lived: bool,
     /// Does not ask the issuer for a token first.
     pub(crate) skip_check: bool,
+    /// The refresh token is the code of a hosted login, which the first mint exchanges.
+    pub(crate) login: Option<DeferredLogin>,
 }
 
 /// A value that an operator gives: a static credential or material.
@@ -122,11 +125,11 @@ impl Operations {
         &self,
         call: &Call,
         workspace: Workspace,
-        new: NewProvider,
+        mut new: NewProvider,
     ) -> Result<Written<Registered>, Error> {
         let permit = call.require(Role::Maintainer, &workspace)?;
         let id = ProviderId(Uuid::new_v4().as_u128());
-        let skip_check = new.options.skip_check;
+        let (skip_check, deferred) = (new.options.skip_check, new.options.login.take());
         let (mut provider, values, refresh) = self.check_new(workspace, id, new)?;
         let labels = self.label_command(call, &provider, &Labels::new())?;
         let mut refreshes = BTreeMap::new();
@@ -145,9 +148,13 @@ impl Operations {
                 self.ask_issuer(&credential, &plan).await?;
             }
             let given: Vec<String> = provider.config.keys().cloned().collect();
-            let login = self.finish_login(&provider, &given, &credential, &mut plan);
-            let connection = login.await?;
-            provider.config.extend(connection);
+            if let Some(deferred) = &deferred {
+                deferred.add_to(&mut plan.config, &mut plan.secrets);
+            } else {
+                let login = self.finish_login(&provider, &given, &credential, &mut plan);
+                let connection = login.await?;
+                provider.config.extend(connection);
+            }
             let refresh = NewRefresh {
                 material: self.seal_material(&credential, &plan.secrets)?,
                 config: plan.config,
@@ -223,6 +230,8 @@ impl Operations {
             touched: state.meta.position,
             labels: new.labels,
             set: String::new(),
+            connector: None,
+            connection: None,
         };
         Ok((provider, values, sorted.refresh))
     }
@@ -326,8 +335,12 @@ impl Operations {
                 if self.has_new_token(workspace, &draft).await? && !changes.options.skip_check {
                     self.ask_issuer(&credential, &draft.plan).await?;
                 }
-                let finished = self.finish_login(&merged, &given, &credential, &mut draft.plan);
-                connection = finished.await?;
+                if let Some(deferred) = &changes.options.login {
+                    deferred.add_to(&mut draft.plan.config, &mut draft.plan.secrets);
+                } else {
+                    let finished = self.finish_login(&merged, &given, &credential, &mut draft.plan);
+                    connection = finished.await?;
+                }
                 RefreshChange::Draft(Box::new(draft))
             } else if login.is_some() {
                 // Only new values are written: a mint can have replaced the others.
@@ -576,7 +589,7 @@ fn kept_login<'a>(
 }
 
 /// Whether one of these names is material of the credential's refresh.
-fn is_for<'a>(
+pub(crate) fn is_for<'a>(
     profile: &Profile,
     credential: &Credential,
     mut names: impl Iterator<Item = &'a String>,
@@ -606,7 +619,7 @@ fn replace_aliases(
 }
 
 /// Checks that settings contain no secrets: every reader of the workspace can see them.
-fn public(
+pub(crate) fn public(
     validator: &mut RequestValidator,
     settings: BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {

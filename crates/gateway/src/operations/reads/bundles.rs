@@ -73,6 +73,7 @@ impl Operations {
         let (sandbox, permit) = self.readable_sandbox(call, sandbox).await?;
         let gone = || error::not_found(Kind::Sandbox, &sandbox.name);
         self.record_read(&call.caller, &permit, sandbox.id).await?;
+        Box::pin(self.await_tokens(&sandbox)).await;
         let bundle = self.bundles.current(sandbox.id).ok_or_else(gone)?;
         // Checked after the bundle was read: the replica may have lost contact meanwhile.
         let staleness = self.replica.check_staleness()?;
@@ -105,9 +106,11 @@ impl Operations {
         let gone = || error::not_found(Kind::Sandbox, &sandbox.name);
         let bundles = self.bundles.watch(sandbox.id).ok_or_else(gone)?;
         self.record_read(&call.caller, &permit, sandbox.id).await?;
+        Box::pin(self.await_tokens(&sandbox)).await;
         Ok(BundleWatcher {
             operations: Arc::clone(self),
             sandbox: sandbox.id,
+            has_user: sandbox.user.is_some(),
             caller: call.caller,
             bundles,
             sent: SentBundle::Revision(known_revision),
@@ -239,6 +242,8 @@ pub(crate) fn mint_early(credential: &Credential, early: Early) -> Command {
 pub(crate) struct BundleWatcher {
     operations: Arc<Operations>,
     sandbox: SandboxId,
+    /// Whether the sandbox can have connections, which the watch keeps minted.
+    has_user: bool,
     /// Checked again before each message: a watch ends when the caller's credentials expire.
     caller: Caller,
     bundles: cache::Watch,
@@ -288,6 +293,10 @@ impl BundleWatcher {
             let Some(newest) = self.bundles.current() else {
                 return Err(error::not_found(Kind::Sandbox, self.sandbox));
             };
+            let wanted = self
+                .has_user
+                .then(|| operations.demand_all(self.sandbox))
+                .flatten();
             let is_sent = self.has(&newest);
             if !is_sent || self.next_heartbeat <= Instant::now() {
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;
@@ -301,7 +310,10 @@ impl BundleWatcher {
             }
             let max_staleness = replica.limits.max_staleness;
             let until_stale = max_staleness.saturating_sub(staleness) + Duration::from_millis(1);
-            let wait = until_expiry.map_or(until_stale, |expiry| expiry.min(until_stale));
+            let wait = until_expiry
+                .into_iter()
+                .chain(wanted)
+                .fold(until_stale, Duration::min);
             let wake = self.next_heartbeat.min(Instant::now() + wait);
             tokio::select! {
                 () = self.bundles.changed() => {}

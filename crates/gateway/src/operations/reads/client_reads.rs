@@ -60,6 +60,7 @@ impl ReadGroups {
                     provider: provider.name.clone(),
                     key: credential.key.base(),
                     count: 0,
+                    user: provider.user().cloned(),
                 };
                 Group {
                     by,

@@ -12,6 +12,7 @@ use std::time::Duration;
 use evermint_core::attachment::{Attachment, Narrowed};
 use evermint_core::client::{OAuthClient, limit};
 use evermint_core::command::{Command, RecordTokenRead};
+use evermint_core::connector::UserId;
 use evermint_core::credential::{Credential, Early, EarlyMintRefusal, Phase, Value};
 use evermint_core::derived;
 use evermint_core::id::{CredentialKey, Generation, Name, Position, Workspace};
@@ -29,7 +30,7 @@ use crate::auth::caller::{Call, Caller, Permit};
 use crate::auth::client_session::Proof;
 use crate::auth::roles::Role;
 use crate::auth::sandbox_token::TokenError;
-use crate::bundle::access;
+use crate::bundle::{access, encode};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::reason::Reason;
@@ -53,6 +54,8 @@ pub(crate) struct TokenName {
     pub(crate) provider: Option<Name>,
     /// The key of a credential, or of one of its additional outputs.
     pub(crate) key: Option<CredentialKey>,
+    /// The user whose token is wanted from a connector. A sandbox needs none.
+    pub(crate) user: Option<UserId>,
 }
 
 /// The value that a reader already has.
@@ -100,6 +103,8 @@ struct ReadableCredential {
     key: CredentialKey,
     /// Has the names that the caller knows the outputs by.
     terms: Attachment,
+    /// Whether no replica has an older token that is live.
+    is_only: bool,
 }
 
 impl ReadableCredential {
@@ -123,7 +128,10 @@ impl Operations {
 
     /// Whether `name` is that of one credential that the caller may read.
     pub(crate) fn may_read(&self, call: &Call, name: &TokenName) -> bool {
-        self.readable_credential(call, name).is_ok()
+        let found = self.readable_credential(call, name);
+        found
+            .err()
+            .is_none_or(|e| e.reason == Reason::LoginRequired)
     }
 
     /// Waits at most `wait` for a token other than `known`. Returns `None` if there is none.
@@ -145,7 +153,10 @@ impl Operations {
             if value.is_some_and(|value| !known.is(value)) {
                 return self.release(call, name, &permit, found).await.map(Some);
             }
-            let has_changed = Box::pin(self.wait_for_change(call, found.at, until)).await;
+            let wanted = self.demand(&found.credential);
+            let wake = wanted.map_or(until, |wait| until.min(Instant::now() + wait));
+            let has_changed = Box::pin(self.wait_for_change(call, found.at, wake)).await
+                || (wake..until).contains(&Instant::now());
             self.replica.prepare_read().await?;
             // The reader asks again, and has to log in for that.
             if call.caller.check(&*self.replica.view).is_err() {
@@ -177,6 +188,9 @@ impl Operations {
             found = self.readable_credential(call, name);
         }
         let (mut found, permit) = found?;
+        if found.credential.is_connection() {
+            found = Box::pin(self.await_connection(call, name, found)).await?;
+        }
         if self.ends_old_token(&self.state(), &found.credential) {
             found = Box::pin(self.await_replacement(call, name, found)).await?;
         } else if let Caller::Client(client) = &call.caller
@@ -186,6 +200,25 @@ impl Operations {
             found = Box::pin(self.renew_for(call, name, found, &permit, needed)).await?;
         }
         Ok((found, permit))
+    }
+
+    /// Lets a connection mint if it is time, and waits for that if it has no live token.
+    async fn await_connection(
+        self: &Arc<Self>,
+        call: &Call,
+        name: &TokenName,
+        found: ReadableCredential,
+    ) -> Result<ReadableCredential, Error> {
+        let (old, now) = (&found.credential, self.replica.now());
+        if live_value(old, now).is_some() {
+            self.demand(old);
+            return Ok(found);
+        }
+        self.await_token(old).await;
+        let (mut new, _) = self.readable_credential(call, name)?;
+        new.is_only = old.value.iter().all(|value| value.is_expired(now))
+            && (&new.credential.id, new.credential.generation) == (&old.id, old.generation.next());
+        Ok(new)
     }
 
     /// Waits shortly for the next token if its mint is about to revoke the current one.
@@ -255,7 +288,44 @@ impl Operations {
         {
             return Err(error::denied(access::RESTRICTED));
         }
-        Ok((chosen, permit))
+        Ok((self.of_user(&state, call, name, chosen)?, permit))
+    }
+
+    /// Replaces the template of a connector by the connection of the user.
+    fn of_user(
+        &self,
+        state: &State,
+        call: &Call,
+        name: &TokenName,
+        mut found: ReadableCredential,
+    ) -> Result<ReadableCredential, Error> {
+        let (connector, named) = (Arc::clone(&found.provider), name.user.as_ref());
+        if connector.connector.is_none() {
+            return match named {
+                None => Ok(found),
+                Some(_) => Err(error::invalid_field("user", "is only for connectors")),
+            };
+        }
+        let user = match &call.caller {
+            Caller::Sandbox(claims) => {
+                let own = state.sandboxes.get(&claims.sandbox);
+                let own = own.and_then(|sandbox| sandbox.user.as_ref());
+                let own = own.filter(|own| named.is_none_or(|named| named == *own));
+                own.ok_or_else(|| error::denied("a sandbox gets the tokens of its own user only"))?
+            }
+            Caller::Anyone | Caller::Operator(_) | Caller::Client(_) => named.ok_or_else(|| {
+                error::invalid_field("user", "is missing; a connector has a token for each user")
+            })?,
+        };
+        if let Some(connection) = state.connection(connector.id, user)
+            && let Some(credential) = state.sole_credential(connection)
+        {
+            (found.provider, found.credential) = (Arc::clone(connection), Arc::clone(credential));
+        }
+        match found.credential.missing_grant(self.replica.now()) {
+            None => Ok(found),
+            Some(why) => Err(error::login_required(encode::login(&connector, user, why))),
+        }
     }
 
     /// Returns the token as soon as all replicas know it, and records the read.
@@ -268,7 +338,7 @@ impl Operations {
     ) -> Result<LiveToken, Error> {
         // No replica has an older token of a derived credential than its first one.
         let is_first = found.credential.id.key.is_derived() && found.credential.generation.0 == 1;
-        if found.position() > self.replica.view.settled() && !is_first {
+        if found.position() > self.replica.view.settled() && !is_first && !found.is_only {
             found = Box::pin(self.await_settled(call, name, found)).await?;
         }
         let token = self.open_token(&found)?;
@@ -354,12 +424,17 @@ impl Operations {
         let due = credential.due().map(|(due, _)| due.since(now));
         let retry_after = match credential.phase {
             Phase::Ticketed(_) => Duration::from_secs(1),
+            Phase::Idle if credential.is_wanted_at(now) => Duration::ZERO,
             Phase::Idle | Phase::InDoubt(_) => due.unwrap_or(RETRY_MAX),
         };
         let status = credential.verdict(now).as_str();
+        let command = match credential.is_connection() {
+            true => "connector connections",
+            false => "provider refresh status",
+        };
         let message = format!(
-            "{provider}/{key} has no live token now (status: {status}); `evermint provider refresh \
-             status {provider}` shows the cause"
+            "{provider}/{key} has no live token now (status: {status}); `evermint {command} \
+             {provider}` shows the cause"
         );
         let retry_after = retry_after.clamp(Duration::from_secs(1), RETRY_MAX);
         error::new(Reason::NoLiveToken, message).retry(retry_after)
@@ -511,6 +586,7 @@ fn candidates(
         key: terms.variable(&credential.id.key),
         credential,
         terms: terms.clone(),
+        is_only: false,
     });
     readable.collect()
 }

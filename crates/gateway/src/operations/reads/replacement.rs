@@ -32,7 +32,8 @@ impl Operations {
 /// When the next mint may reach the issuer; `None` if no mint will run.
 fn next_mint(credential: &Credential) -> Option<UnixMs> {
     let running = credential.ticket().map(|ticket| ticket.granted_at);
-    running.or_else(|| credential.due().map(|(at, _)| at))
+    let due = || credential.due().map(|(at, _)| at);
+    running.or_else(|| credential.wanted_from()).or_else(due)
 }
 
 /// The end that readers are told for a token that expires at `end`.
@@ -45,5 +46,6 @@ pub(super) fn is_imminent(credential: &Credential, now: UnixMs) -> bool {
     let is_first = credential.refresh.as_ref().is_some_and(|r| r.failures == 0)
         && !matches!(credential.phase, Phase::InDoubt(_));
     let is_near = |at: UnixMs| at < now + LIFETIME_MIN && now < at + OVERDUE_MAX;
-    is_first && credential.value.is_some() && next_mint(credential).is_some_and(is_near)
+    let begins = credential.is_wanted_at(now) || next_mint(credential).is_some_and(is_near);
+    is_first && credential.value.is_some() && begins
 }

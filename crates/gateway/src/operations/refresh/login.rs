@@ -4,14 +4,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_core::connector::login::{LOGIN_VALUES, LoginValues};
+use evermint_core::credential::RefreshConfig;
+use evermint_core::encoding;
 use evermint_core::id::{CredentialId, TicketId};
 use evermint_core::mint::MintOrder;
-use evermint_core::profile::login::ValueSource;
+use evermint_core::profile::Profile;
+use evermint_core::profile::catalog::CatalogEntry;
+use evermint_core::profile::login::{ConnectionValue, ValueSource};
 use evermint_core::profile::refresh::Plan;
 use evermint_core::provider::Provider;
+use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy;
 use evermint_core::version::LEVEL_3;
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use uuid::Uuid;
 
@@ -44,11 +51,7 @@ impl Operations {
             return Ok(settings);
         };
         let profile = found.profile();
-        let mut wanted = plan.login.rules.connection.clone();
-        wanted.retain(|wanted| {
-            let key = profile.config.iter().find(|key| key.name == wanted.setting);
-            key.is_some_and(|key| !given.iter().any(|name| key.is_called(name)))
-        });
+        let wanted = wanted_values(profile, plan, given);
         let mut order = MintOrder {
             credential: credential.clone(),
             ticket: TicketId(Uuid::new_v4().as_u128()),
@@ -56,14 +59,7 @@ impl Operations {
             secrets: plan.secrets.clone(),
             deadline: Arc::new(DryRunDeadline(Instant::now() + LOGIN_WAIT)),
         };
-        // Only built-in profiles and those of the platform can allow endpoints.
-        for wanted in wanted.iter().filter(|_| found.is_platform_wide()) {
-            if let ValueSource::Api(url) = &wanted.source
-                && !profile.can_select_api_host(&wanted.setting)
-            {
-                order.config.fixed_urls.insert(url.clone());
-            }
-        }
+        order.config.fixed_urls.extend(api_urls(&found, &wanted));
         let finished = tokio::select! {
             finished = self.ports.prober.finish_login(order, &wanted) => finished,
             () = self.shutdown.cancelled() => return Err(error::shutting_down()),
@@ -91,5 +87,51 @@ impl Operations {
         }
         plan.secrets.extend(finished.material);
         Ok(settings)
+    }
+}
+
+/// The values that a login looks for: those of the profile, except for the settings that were `given`.
+pub(crate) fn wanted_values(
+    profile: &Profile,
+    plan: &Plan,
+    given: &[String],
+) -> Vec<ConnectionValue> {
+    let mut wanted = plan.login.rules.connection.clone();
+    wanted.retain(|wanted| {
+        let key = profile.config.iter().find(|key| key.name == wanted.setting);
+        key.is_some_and(|key| !given.iter().any(|name| key.is_called(name)))
+    });
+    wanted
+}
+
+/// The APIs that a login may ask for its values. Only built-in profiles and those of the platform can allow endpoints.
+pub(crate) fn api_urls(found: &CatalogEntry, wanted: &[ConnectionValue]) -> Vec<String> {
+    let allowed = wanted.iter().filter(|wanted| {
+        found.is_platform_wide() && !found.profile().can_select_api_host(&wanted.setting)
+    });
+    let urls = allowed.filter_map(|wanted| match &wanted.source {
+        ValueSource::Api(url) => Some(url.clone()),
+        ValueSource::Redirect | ValueSource::Token => None,
+    });
+    urls.collect()
+}
+
+/// What the mint needs that exchanges the code of a hosted login.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct DeferredLogin {
+    pub(crate) values: LoginValues,
+    pub(crate) api_urls: Vec<String>,
+}
+
+impl DeferredLogin {
+    /// Completes a checked refresh whose refresh token is the code.
+    pub(crate) fn add_to(
+        &self,
+        config: &mut RefreshConfig,
+        secrets: &mut BTreeMap<String, Secret>,
+    ) {
+        config.fixed_urls.extend(self.api_urls.iter().cloned());
+        let values = Secret::new(encoding::encode(&self.values));
+        secrets.insert(LOGIN_VALUES.to_owned(), values);
     }
 }

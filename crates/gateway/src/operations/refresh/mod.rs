@@ -2,6 +2,6 @@
 
 pub(crate) mod dry_run;
 pub(crate) mod grants;
-mod login;
+pub(crate) mod login;
 pub(crate) mod refresh_config;
 pub(crate) mod refreshes;

@@ -20,7 +20,7 @@ use evermint_seal::Context;
 use futures::StreamExt as _;
 
 use super::dry_run::DryRun;
-use crate::auth::caller::Call;
+use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::{Operations, Written};
@@ -102,6 +102,17 @@ impl Operations {
     ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
         let permit = call.require(Role::Maintainer, &name.workspace)?;
         let credential = self.credential_id(name).await?;
+        self.rotate(call, &permit, credential, request).await
+    }
+
+    /// Like [`rotate_credential`](Self::rotate_credential), for a caller who may.
+    pub(crate) async fn rotate(
+        &self,
+        call: &Call,
+        permit: &Permit,
+        credential: CredentialId,
+        request: RotateRequest,
+    ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
         // Subscribed before the command is proposed, so that no later change is missed.
         let mut changes = self.ports.view.changes();
         let command = match request.revoke_after {
@@ -113,7 +124,7 @@ impl Operations {
                 grace_ms: millis(grace.min(REVOKE_AFTER_MAX)),
             }),
         };
-        let written = self.propose(&permit, command).await?;
+        let written = self.propose(permit, command).await?;
         let mut state = written.state;
         let outcome = async {
             loop {

@@ -32,15 +32,37 @@ impl<'s> Stored<'s> {
         let lasting = state
             .sandboxes
             .values()
-            .filter(|sandbox| sandbox.expires_at.is_none());
+            .filter(|sandbox| sandbox.expires_at.is_none() && sandbox.user.is_none());
+        let providers = state.providers.values().filter(|p| p.is_plain());
+        let clients = state
+            .clients
+            .values()
+            .filter(|c| c.connector(state).is_none());
         let all = (state.profiles.values().map(|p| Self::Profile(p)))
-            .chain(state.providers.values().map(|p| Self::Provider(p)))
+            .chain(providers.map(|p| Self::Provider(p)))
             .chain(state.routes.values().map(|r| Self::Route(r)))
             .chain(lasting.map(|s| Self::Sandbox(s)))
-            .chain(state.clients.values().map(|c| Self::Client(c)));
+            .chain(clients.map(|c| Self::Client(c)));
         all.filter(move |stored| {
             workspace.is_none_or(|w| ["", w.as_str()].contains(&stored.place().0))
         })
+    }
+
+    /// The connectors and their clients, which files cannot declare.
+    pub(crate) fn omitted(state: &State, workspace: Option<&Workspace>) -> Vec<String> {
+        let connectors = state.providers.values().filter(|p| p.connector.is_some());
+        let connectors = connectors.map(|p| ("connector", &p.workspace, &p.name));
+        let clients = state
+            .clients
+            .values()
+            .filter(|c| c.connector(state).is_some());
+        let all = connectors.chain(clients.map(|c| ("client", &c.workspace, &c.name)));
+        let all = all.filter(|(_, of, _)| workspace.is_none_or(|workspace| workspace == *of));
+        let mut all: Vec<_> = all
+            .map(|(kind, of, name)| format!("{kind} {of}/{name}"))
+            .collect();
+        all.sort_unstable();
+        all
     }
 
     /// Its workspace, kind and name, by which objects are ordered.

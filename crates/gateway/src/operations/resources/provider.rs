@@ -54,6 +54,9 @@ impl Operations {
         let permit = call.require(Role::Maintainer, workspace)?;
         let state = self.state();
         let stored = state.provider_named(workspace, &declared.new.name);
+        if stored.is_some_and(|stored| !stored.is_plain()) {
+            return Err(error::invalid_field("name", "is that of a connector"));
+        }
         let (kept, served) = self.fill_in(&state, stored.map(AsRef::as_ref), &mut declared)?;
         let id = stored.map_or_else(|| ProviderId(Uuid::new_v4().as_u128()), |p| p.id);
         let (provider, values, first) = self.check_new(workspace.clone(), id, declared.new)?;

@@ -62,7 +62,7 @@ impl Operations {
         // The checks compare with the current terms and refresh.
         self.replica.read(true).await?;
         let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?;
-        let provider = self.find::<Provider>(workspace, &pair.provider).await?;
+        let provider = self.find_source(workspace, &pair.provider).await?;
         let mut attachment = terms.attachment;
         self.check_variables(&provider, &attachment)?;
         attachment.narrowed = self.narrowed(&provider, None, terms.narrow, &sandbox.name)?;
@@ -158,6 +158,11 @@ impl Operations {
     ) -> Result<Option<Narrowed>, Error> {
         if given.is_empty() {
             return Ok(None);
+        }
+        if provider.connector.is_some() {
+            let problem =
+                "is not possible for a connector; restrict a sandbox with --access instead";
+            return Err(error::invalid_field("narrow", problem));
         }
         let (parent, spec) = self.narrowable(provider, key)?;
         let Some(refresh) = &parent.refresh else {

@@ -11,8 +11,9 @@ use evermint_core::client::IdentityRule;
 use evermint_core::command::{
     AttachProvider, Command, CreateSandbox, DeleteSandbox, DetachProvider, ExpireSandboxes,
 };
+use evermint_core::connector::UserId;
 use evermint_core::id::{Name, SandboxId, ShardId, Workspace};
-use evermint_core::provider::{Provider, Sandbox};
+use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use uuid::Uuid;
 
@@ -26,6 +27,16 @@ const EXPIRY_CHECK: Duration = Duration::from_millis(250);
 
 /// How long the other replicas leave the deletion to the owner of the first shard.
 const EXPIRY_DELAY: Duration = Duration::from_secs(3);
+
+/// The settings of a new sandbox, as in [`CreateSandbox`].
+pub(crate) struct NewSandbox {
+    pub(crate) name: Name,
+    /// Providers and connectors.
+    pub(crate) providers: Vec<Name>,
+    pub(crate) identity: Option<IdentityRule>,
+    pub(crate) ttl_ms: Option<u64>,
+    pub(crate) user: Option<UserId>,
+}
 
 /// A sandbox and a provider, by their names.
 pub(crate) struct Attachment {
@@ -42,18 +53,22 @@ impl Operations {
         &self,
         call: &Call,
         workspace: Workspace,
-        name: Name,
-        providers: &[Name],
-        identity: Option<IdentityRule>,
-        ttl_ms: Option<u64>,
+        new: NewSandbox,
     ) -> Result<Written<Option<Arc<Sandbox>>>, Error> {
+        let NewSandbox {
+            name,
+            providers,
+            identity,
+            ttl_ms,
+            user,
+        } = new;
         let permit = call.require(Role::Editor, &workspace)?;
         self.check_identity_rule(call, &workspace, identity.as_ref())
             .await?;
         let rule = identity.clone().map(|rule| (workspace.clone(), rule));
         let mut ids = Vec::with_capacity(providers.len());
-        for provider in providers {
-            ids.push(self.find::<Provider>(&workspace, provider).await?.id);
+        for provider in &providers {
+            ids.push(self.find_source(&workspace, provider).await?.id);
         }
         let id = SandboxId(Uuid::new_v4().as_u128());
         let command = Command::CreateSandbox(CreateSandbox {
@@ -63,6 +78,7 @@ impl Operations {
             providers: ids,
             identity,
             ttl_ms,
+            user,
         });
         let written = self.propose(&permit, command).await?;
         let undo = Command::DeleteSandbox(DeleteSandbox { id });
@@ -119,7 +135,7 @@ impl Operations {
         let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?.id;
         let command = Command::AttachProvider(AttachProvider {
             sandbox,
-            provider: self.find::<Provider>(workspace, &pair.provider).await?.id,
+            provider: self.find_source(workspace, &pair.provider).await?.id,
             expected_version,
         });
         let written = self.propose(&permit, command).await?;
@@ -137,7 +153,7 @@ impl Operations {
         let sandbox = self.find::<Sandbox>(workspace, &pair.sandbox).await?.id;
         let command = Command::DetachProvider(DetachProvider {
             sandbox,
-            provider: self.find::<Provider>(workspace, &pair.provider).await?.id,
+            provider: self.find_source(workspace, &pair.provider).await?.id,
             expected_version,
         });
         let written = self.propose(&permit, command).await?;

@@ -15,20 +15,20 @@ use crate::clients::http;
 use crate::harness::Harness;
 
 /// A request with a JSON body.
-fn write(harness: &Harness, method: Method, path: &str, body: &Value) -> RequestBuilder {
+pub(crate) fn write(harness: &Harness, method: Method, path: &str, body: &Value) -> RequestBuilder {
     http(harness, method, path)
         .header("content-type", "application/json")
         .body(body.to_string())
 }
 
-async fn send(request: RequestBuilder) -> (StatusCode, Value) {
+pub(crate) async fn send(request: RequestBuilder) -> (StatusCode, Value) {
     let answer = request.send().await.unwrap();
     let status = answer.status();
     let body = answer.bytes().await.unwrap();
     (status, serde_json::from_slice(&body).unwrap())
 }
 
-async fn ok(request: RequestBuilder) -> Value {
+pub(crate) async fn ok(request: RequestBuilder) -> Value {
     let (status, body) = send(request).await;
     assert_eq!(status, StatusCode::OK, "{body}");
     body

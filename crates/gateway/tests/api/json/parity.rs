@@ -46,9 +46,10 @@ fn about_nothing(api: &JsonApi, grpc: &str) -> Vec<u8> {
     for field in input.fields().filter(|f| !f.is_list()) {
         let value = match (field.name(), field.kind()) {
             ("workspace", _) => Value::String("team-b".to_owned()),
-            ("name" | "id" | "provider" | "sandbox" | "credential_key", Kind::String) => {
-                Value::String("x".to_owned())
-            }
+            (
+                "name" | "id" | "provider" | "sandbox" | "credential_key" | "connector" | "user",
+                Kind::String,
+            ) => Value::String("x".to_owned()),
             ("replica", _) => Value::U64(9),
             _ => continue,
         };

@@ -77,6 +77,7 @@ impl Bench {
             providers: vec![bench.token.provider],
             identity: None,
             ttl_ms: None,
+            user: None,
         }));
         bench.apply(Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
@@ -758,6 +759,7 @@ async fn every_one_of_a_thousand_watchers_is_given_the_new_bundle() {
             providers: vec![bench.token.provider],
             identity: None,
             ttl_ms: None,
+            user: None,
         }));
         let message = v1::WatchBundleRequest {
             sandbox: name,
@@ -1056,6 +1058,7 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
         providers: vec![bench.token.provider],
         identity: None,
         ttl_ms: None,
+        user: None,
     }));
     let message = v1::GetBundleRequest {
         sandbox: id.to_string(),

@@ -140,7 +140,7 @@ pub(crate) fn sandbox(
         identity: sandbox.identity.as_ref().map(encode_identity),
         attachments: attachments.collect(),
         expires_at_ms: sandbox.expires_at.map(date(state)),
-        user: String::new(),
+        user: text(sandbox.user.as_ref()),
     }
 }
 

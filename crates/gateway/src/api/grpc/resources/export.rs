@@ -63,7 +63,10 @@ pub(super) fn page(
     Ok(v1::ExportResourcesResponse {
         resources,
         next_page_token,
-        omitted: Vec::new(),
+        omitted: match after {
+            None => Stored::omitted(&state, workspace.as_ref()),
+            Some(_) => Vec::new(),
+        },
     })
 }
 
@@ -225,6 +228,7 @@ pub(super) fn client(state: &State, client: &OAuthClient) -> v1::CreateClientReq
     v1::CreateClientRequest {
         name: client.name,
         credentials: client.credentials,
+        connector: client.connector,
         labels: client.labels,
         narrowings: client.narrowings,
         networks: client.networks,

@@ -261,6 +261,9 @@ impl Declared for v1::CreateClientRequest {
         if stored.login != self.login {
             return Err(fixed("login", "client"));
         }
+        if stored.connector != self.connector {
+            return Err(fixed("connector", "client"));
+        }
         let update = v1::UpdateClientRequest {
             workspace: self.workspace,
             name: self.name,

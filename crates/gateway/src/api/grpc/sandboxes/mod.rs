@@ -16,6 +16,7 @@ use super::clients::identity;
 use super::{Services, encode, named, open, page};
 use crate::error::Error;
 use crate::operations::sandboxes::Attachment;
+use crate::operations::sandboxes::NewSandbox;
 use crate::validate::RequestValidator;
 
 /// The shortest and the longest time after which a sandbox ends, in milliseconds.
@@ -36,16 +37,19 @@ impl Sandboxes for Services {
         if request.ttl_ms.is_some_and(|ms| !TTL_MS.contains(&ms)) {
             fields.problem("ttl_ms", "must be between one second and 365 days");
         }
-        let (workspace, name) = fields.finish(|| Some((workspace?, name?)))?;
-        let written = self.operations.create_sandbox(
-            &call,
-            workspace,
+        let user = fields.optional("user", &request.user);
+        let (workspace, name, user) = fields.finish(|| Some((workspace?, name?, user?)))?;
+        let new = NewSandbox {
             name,
-            &providers,
+            providers,
             identity,
-            request.ttl_ms,
-        );
-        let written = written.await?;
+            ttl_ms: request.ttl_ms,
+            user,
+        };
+        let written = self
+            .operations
+            .create_sandbox(&call, workspace, new)
+            .await?;
         let sandbox = written.result.as_ref();
         Ok(Response::new(v1::CreateSandboxResponse {
             sandbox: sandbox.map(|s| self.sandbox(&written.state, s)),

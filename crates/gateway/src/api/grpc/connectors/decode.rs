@@ -1,0 +1,153 @@
+//! Decodes the fields of requests about connectors and links.
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_core::connector::{RETURN_TO_MAX, UserId};
+use evermint_core::provider::limit;
+use evermint_core::time::UnixMs;
+use evermint_proto::v1;
+use url::Url;
+
+use crate::api::grpc::duration;
+use crate::api::http::login_pages::LINK_TTL_MAX;
+use crate::error::Error;
+use crate::operations::connectors::ConnectorName;
+use crate::operations::connectors::connections::Grant;
+use crate::operations::login::address::web_address;
+use crate::operations::login::plan::setting;
+use crate::validate::RequestValidator;
+
+/// Most scopes of a login.
+const SCOPES_MAX: usize = 64;
+
+/// The shortest and the longest keep-alive, in milliseconds.
+const KEEP_ALIVE_MS: RangeInclusive<u64> = 1_000..=365 * 86_400_000;
+
+pub(super) fn connector(
+    fields: &mut RequestValidator,
+    workspace: &str,
+    name: &str,
+) -> Option<ConnectorName> {
+    let workspace = fields.optional("workspace", workspace);
+    let name = fields.parse("connector", name);
+    Some(ConnectorName {
+        workspace: workspace?,
+        name: name?,
+    })
+}
+
+/// Decodes a connector and a user, and ends the checks of the request.
+pub(super) fn user(
+    mut fields: RequestValidator,
+    workspace: &str,
+    name: &str,
+    user: &str,
+) -> Result<(ConnectorName, UserId), Error> {
+    let connector = connector(&mut fields, workspace, name);
+    let user = fields.parse("user", user);
+    fields.finish(|| connector.zip(user))
+}
+
+/// Puts the scopes of a login into its settings, unless there are none.
+pub(super) fn scopes(
+    fields: &mut RequestValidator,
+    scopes: &[String],
+    config: &mut BTreeMap<String, String>,
+) {
+    fields.count("scopes", scopes.len(), SCOPES_MAX);
+    for (i, scope) in scopes.iter().take(SCOPES_MAX).enumerate() {
+        fields.text(format!("scopes[{i}]"), scope, limit::MAP_KEY);
+    }
+    if !scopes.is_empty() {
+        config.insert(setting::SCOPES.to_owned(), scopes.join(" "));
+    }
+}
+
+/// Decodes the return addresses of a connector, in the form in which they are compared.
+pub(super) fn addresses(
+    fields: &mut RequestValidator,
+    field: &str,
+    given: &[String],
+) -> Vec<String> {
+    fields.count(field, given.len(), RETURN_TO_MAX);
+    let mut addresses = Vec::new();
+    for (i, text) in given.iter().take(RETURN_TO_MAX).enumerate() {
+        let field = format!("{field}[{i}]");
+        match web_address(text) {
+            Ok(url) if url.query().is_some() => {
+                fields.problem(field, "must have no query; each link can add one");
+            }
+            Ok(url) if addresses.contains(&url.to_string()) => {}
+            Ok(url) => addresses.push(url.to_string()),
+            Err(problem) => fields.problem(field, problem),
+        }
+    }
+    addresses
+}
+
+pub(super) fn return_to(
+    fields: &mut RequestValidator,
+    text: &str,
+    parse: fn(&str) -> Result<Url, &'static str>,
+) -> Option<Url> {
+    let parsed = (!text.is_empty()).then(|| parse(text))?;
+    parsed
+        .map_err(|problem| fields.problem("return_to", problem))
+        .ok()
+}
+
+pub(super) fn connect_url(fields: &mut RequestValidator, text: String) -> String {
+    match web_address(&text) {
+        _ if text.is_empty() => text,
+        Ok(url) => url.into(),
+        Err(problem) => {
+            fields.problem("connect_url", problem);
+            text
+        }
+    }
+}
+
+pub(super) fn keep_alive_ms(fields: &mut RequestValidator, ms: u64) -> u64 {
+    if ms != 0 && !KEEP_ALIVE_MS.contains(&ms) {
+        fields.problem("keep_alive_ms", "must be between one second and 365 days");
+    }
+    ms
+}
+
+pub(super) fn ttl(fields: &mut RequestValidator, ms: u64) -> Option<Duration> {
+    let ttl = duration(ms);
+    if ttl.is_some_and(|ttl| !(Duration::from_secs(1)..=LINK_TTL_MAX).contains(&ttl)) {
+        fields.problem("ttl_ms", "must be between one second and one hour");
+    }
+    ttl
+}
+
+/// Decodes the last user of the previous page; an empty token means the first page.
+pub(super) fn page_token(fields: &mut RequestValidator, token: &str) -> Option<UserId> {
+    let decoded = URL_SAFE_NO_PAD.decode(token).ok();
+    let user = decoded.and_then(|bytes| String::from_utf8(bytes).ok()?.parse().ok());
+    if user.is_none() && !token.is_empty() {
+        fields.problem("page_token", "is not a token of this list");
+    }
+    user
+}
+
+pub(super) fn grant(
+    fields: &mut RequestValidator,
+    i: usize,
+    given: v1::ImportedGrant,
+) -> Option<Grant> {
+    let user = fields.parse(format!("grants[{i}].user"), &given.user);
+    let refresh_token = fields.secret(format!("grants[{i}].refresh_token"), given.refresh_token);
+    fields.map(&format!("grants[{i}].config"), &given.config, limit::CONFIG);
+    Some(Grant {
+        user: user?,
+        refresh_token,
+        last_used_at: given.last_used_at_ms.map(UnixMs),
+        settings: given.config,
+    })
+}

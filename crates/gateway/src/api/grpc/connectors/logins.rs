@@ -1,0 +1,126 @@
+//! `evermint.v1.Logins`.
+
+use std::sync::Arc;
+
+use evermint_core::provider::limit;
+use evermint_proto::v1;
+use evermint_proto::v1::logins_server::Logins;
+use prost::Message as _;
+use tonic::{Request, Response, Status};
+
+use super::decode;
+use crate::api::grpc::providers::values;
+use crate::api::grpc::refreshes::refresh_request;
+use crate::api::grpc::{Services, encode, named, open};
+use crate::api::local::InProcess;
+use crate::auth::roles::{Role, RoleTarget};
+use crate::error::{self, Error};
+use crate::operations::login::address::{any_web_address, web_address};
+use crate::operations::login::provider::{ProviderLogin, ReturnTo};
+use crate::validate::RequestValidator;
+
+#[tonic::async_trait]
+impl Logins for Services {
+    async fn get_login_settings(
+        &self,
+        request: Request<v1::GetLoginSettingsRequest>,
+    ) -> Result<Response<v1::GetLoginSettingsResponse>, Status> {
+        let (call, _) = open(request)?;
+        call.require(Role::Reader, RoleTarget::Anywhere)?;
+        Ok(Response::new(v1::GetLoginSettingsResponse {
+            redirect_uri: self.operations.redirect_uri().unwrap_or_default(),
+        }))
+    }
+
+    async fn create_provider_link(
+        &self,
+        request: Request<v1::CreateProviderLinkRequest>,
+    ) -> Result<Response<v1::CreateProviderLinkResponse>, Status> {
+        let is_own = request.extensions().get::<InProcess>().is_some();
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let parse = if is_own { any_web_address } else { web_address };
+        let return_to = decode::return_to(&mut fields, &request.return_to, parse);
+        let return_to = return_to.map(|url| ReturnTo { url, is_own });
+        let ttl = decode::ttl(&mut fields, request.ttl_ms);
+        let encoded = request.encode_to_vec();
+        let asked = provider_login(fields, request)?;
+        let link = self
+            .operations
+            .create_provider_link(&call, asked, encoded, return_to, ttl);
+        let link = link.await?;
+        Ok(Response::new(v1::CreateProviderLinkResponse {
+            url: link.url,
+            expires_at_ms: link.expires_at.0,
+            redirect_uri: link.redirect_uri,
+        }))
+    }
+
+    async fn confirm_provider_link(
+        &self,
+        request: Request<v1::ConfirmProviderLinkRequest>,
+    ) -> Result<Response<v1::ConfirmProviderLinkResponse>, Status> {
+        let (call, request) = open(request)?;
+        let (workspace, name) = named(&request.workspace, "provider", &request.provider)?;
+        let operations = Arc::clone(&self.operations);
+        let written = uninterrupted(async move {
+            let text = &request.confirmation;
+            operations
+                .confirm_provider_link(&call, &workspace, &name, text, stored_request)
+                .await
+        });
+        let written = written.await?;
+        let (state, now) = (&written.state, self.operations.replica.now());
+        let credential = written.result.credential.as_ref();
+        let provider = credential.and_then(|c| state.providers.get(&c.id.provider));
+        Ok(Response::new(v1::ConfirmProviderLinkResponse {
+            provider: provider.map(|provider| encode::provider(state, provider, now)),
+            position: written.position.0,
+            status: credential
+                .and_then(|c| encode::refresh(state, self.operations.catalog(), c, now)),
+            pending: written.result.is_pending,
+            created: written.result.is_new,
+        }))
+    }
+}
+
+/// Runs a confirmation to its end also if the caller goes away: its first write uses the login up.
+pub(super) async fn uninterrupted<T: Send + 'static>(
+    confirmation: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    let ended = tokio::spawn(confirmation).await;
+    ended.unwrap_or_else(|_| Err(error::internal("the call has failed")))
+}
+
+fn stored_request(encoded: &[u8]) -> Result<ProviderLogin, Error> {
+    let request = v1::CreateProviderLinkRequest::decode(encoded);
+    let request =
+        request.map_err(|_| error::internal("the request of a stored login cannot be read"))?;
+    provider_login(RequestValidator::default(), request)
+}
+
+fn provider_login(
+    mut fields: RequestValidator,
+    mut request: v1::CreateProviderLinkRequest,
+) -> Result<ProviderLogin, Error> {
+    let workspace = fields.workspace(&request.workspace);
+    let name = fields.parse("provider", &request.provider);
+    let kind = fields.optional("type", &request.r#type);
+    let mut refresh = request.refresh.unwrap_or_default();
+    // The scopes of a login belong to its grant.
+    let scopes = std::mem::take(&mut refresh.scopes);
+    decode::scopes(&mut fields, &scopes, &mut request.config);
+    fields.map("config", &request.config, limit::CONFIG);
+    let credentials = values(&mut fields, request.credentials);
+    let refresh = refresh_request(&mut fields, refresh);
+    fields.finish(|| {
+        Some(ProviderLogin {
+            workspace: workspace?,
+            name: name?,
+            kind: kind?,
+            config: request.config,
+            credentials,
+            refresh,
+        })
+    })
+}

@@ -1,0 +1,360 @@
+//! `evermint.v1.Connectors`.
+
+mod decode;
+mod encode;
+mod logins;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::connector::{BATCH_MAX, Connector};
+use evermint_core::provider::{Provider, limit};
+use evermint_core::state::State;
+use evermint_proto::v1;
+use evermint_proto::v1::connectors_server::Connectors;
+use evermint_proto::v1::rotate_credential_response::Outcome;
+use tonic::{Request, Response, Status};
+
+use super::providers::{new_provider, values};
+use super::{Services, named, open, page};
+use crate::operations::connectors::ConnectorChanges;
+use crate::operations::login::address::web_address;
+use crate::operations::login::plan::LoginChanges;
+use crate::operations::page::PageRequest;
+use crate::operations::refresh::refreshes::RotationOutcome;
+use crate::validate::RequestValidator;
+
+#[tonic::async_trait]
+impl Connectors for Services {
+    async fn create_connector(
+        &self,
+        request: Request<v1::CreateConnectorRequest>,
+    ) -> Result<Response<v1::CreateConnectorResponse>, Status> {
+        let (call, mut request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let workspace = fields.workspace(&request.workspace);
+        decode::scopes(&mut fields, &request.scopes, &mut request.config);
+        let connector = Connector {
+            return_to: decode::addresses(&mut fields, "return_to", &request.return_to),
+            connect_url: decode::connect_url(&mut fields, request.connect_url),
+            keep_alive_ms: decode::keep_alive_ms(&mut fields, request.keep_alive_ms),
+        };
+        let provider = v1::CreateProviderRequest {
+            name: request.name,
+            r#type: request.r#type,
+            config: request.config,
+            credentials: request.credentials,
+            refresh: request.refresh.map(|refresh| v1::ConfigureRefreshRequest {
+                scopes: Vec::new(),
+                ..refresh
+            }),
+            // A value that is not material is refused in any case.
+            allow_long_lived: true,
+            ..Default::default()
+        };
+        let new = new_provider(&mut fields, provider);
+        let (workspace, new) = fields.finish(|| workspace.zip(new))?;
+        let written = self
+            .operations
+            .create_connector(&call, workspace, new, connector);
+        let written = written.await?;
+        Ok(Response::new(v1::CreateConnectorResponse {
+            connector: self
+                .connectors(&written.state, written.result.as_slice())
+                .pop(),
+            position: written.position.0,
+        }))
+    }
+
+    async fn get_connector(
+        &self,
+        request: Request<v1::GetConnectorRequest>,
+    ) -> Result<Response<v1::GetConnectorResponse>, Status> {
+        let (call, request) = open(request)?;
+        let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+        let found = self
+            .operations
+            .get_connector(&call, &workspace, &name, request.consistent);
+        let (state, connector) = found.await?;
+        Ok(Response::new(v1::GetConnectorResponse {
+            connector: self.connectors(&state, &[connector]).pop(),
+            position: state.meta.position.0,
+        }))
+    }
+
+    async fn list_connectors(
+        &self,
+        request: Request<v1::ListConnectorsRequest>,
+    ) -> Result<Response<v1::ListConnectorsResponse>, Status> {
+        let (call, request) = open(request)?;
+        let (token, size) = (&request.page_token, request.page_size);
+        let (workspace, page) =
+            page::request(&request.workspace, request.all_workspaces, token, size)?;
+        let list = self
+            .operations
+            .list_connectors(&call, workspace.as_ref(), page)?;
+        Ok(Response::new(v1::ListConnectorsResponse {
+            connectors: self.connectors(&list.state, &list.items),
+            next_page_token: page::token(list.next),
+        }))
+    }
+
+    async fn update_connector(
+        &self,
+        request: Request<v1::UpdateConnectorRequest>,
+    ) -> Result<Response<v1::UpdateConnectorResponse>, Status> {
+        let (call, mut request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let workspace = fields.workspace(&request.workspace);
+        let name = fields.parse("name", &request.name);
+        decode::scopes(&mut fields, &request.scopes, &mut request.config);
+        fields.map("config", &request.config, limit::CONFIG);
+        fields.count("delete_config", request.delete_config.len(), limit::CONFIG);
+        fields.count(
+            "delete_credentials",
+            request.delete_credentials.len(),
+            limit::MATERIAL,
+        );
+        let changes = ConnectorChanges {
+            expected_version: request.expected_version,
+            login: LoginChanges {
+                config: request.config,
+                credentials: values(&mut fields, request.credentials),
+                delete_config: request.delete_config,
+                delete_credentials: request.delete_credentials,
+            },
+            add_return_to: decode::addresses(&mut fields, "add_return_to", &request.add_return_to),
+            remove_return_to: decode::addresses(
+                &mut fields,
+                "remove_return_to",
+                &request.remove_return_to,
+            ),
+            connect_url: request
+                .connect_url
+                .map(|url| decode::connect_url(&mut fields, url)),
+            keep_alive_ms: request
+                .keep_alive_ms
+                .map(|ms| decode::keep_alive_ms(&mut fields, ms)),
+            resume: request.resume,
+        };
+        let (workspace, name) = fields.finish(|| workspace.zip(name))?;
+        let written = self
+            .operations
+            .update_connector(&call, &workspace, &name, changes);
+        let written = written.await?;
+        Ok(Response::new(v1::UpdateConnectorResponse {
+            connector: self
+                .connectors(&written.state, written.result.as_slice())
+                .pop(),
+            position: written.position.0,
+        }))
+    }
+
+    async fn delete_connector(
+        &self,
+        request: Request<v1::DeleteConnectorRequest>,
+    ) -> Result<Response<v1::DeleteConnectorResponse>, Status> {
+        let (call, request) = open(request)?;
+        let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+        let with_connections = request.delete_connections;
+        let written = self
+            .operations
+            .delete_connector(&call, &workspace, &name, with_connections);
+        let written = written.await?;
+        let (deleted, remaining) = written.result;
+        Ok(Response::new(v1::DeleteConnectorResponse {
+            deleted,
+            position: written.position.0,
+            remaining: remaining as u64,
+        }))
+    }
+
+    async fn create_link(
+        &self,
+        request: Request<v1::CreateLinkRequest>,
+    ) -> Result<Response<v1::CreateLinkResponse>, Status> {
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let return_to = decode::return_to(&mut fields, &request.return_to, web_address);
+        let ttl = decode::ttl(&mut fields, request.ttl_ms);
+        let (connector, user) = decode::user(
+            fields,
+            &request.workspace,
+            &request.connector,
+            &request.user,
+        )?;
+        let created = self
+            .operations
+            .create_link(&call, &connector, user, return_to, ttl);
+        let (link, return_to_added) = created.await?;
+        Ok(Response::new(v1::CreateLinkResponse {
+            url: link.url,
+            expires_at_ms: link.expires_at.0,
+            return_to: link.return_to.unwrap_or_default(),
+            return_to_added,
+            position: link.position.0,
+        }))
+    }
+
+    async fn confirm_link(
+        &self,
+        request: Request<v1::ConfirmLinkRequest>,
+    ) -> Result<Response<v1::ConfirmLinkResponse>, Status> {
+        let (call, request) = open(request)?;
+        let fields = RequestValidator::default();
+        let (connector, user) = decode::user(
+            fields,
+            &request.workspace,
+            &request.connector,
+            &request.user,
+        )?;
+        let operations = Arc::clone(&self.operations);
+        let written = logins::uninterrupted(async move {
+            let confirmed = operations.confirm_link(&call, &connector, user, &request.confirmation);
+            confirmed.await
+        });
+        let written = written.await?;
+        let (connection, pending) = written.result;
+        Ok(Response::new(v1::ConfirmLinkResponse {
+            connection: connection.and_then(|c| self.connection(&written.state, &c)),
+            position: written.position.0,
+            pending,
+        }))
+    }
+
+    async fn get_connection(
+        &self,
+        request: Request<v1::GetConnectionRequest>,
+    ) -> Result<Response<v1::GetConnectionResponse>, Status> {
+        let (call, request) = open(request)?;
+        let fields = RequestValidator::default();
+        let (connector, user) = decode::user(
+            fields,
+            &request.workspace,
+            &request.connector,
+            &request.user,
+        )?;
+        let found = self
+            .operations
+            .get_connection(&call, &connector, &user, request.consistent);
+        let (state, connection) = found.await?;
+        Ok(Response::new(v1::GetConnectionResponse {
+            connection: self.connection(&state, &connection),
+            position: state.meta.position.0,
+        }))
+    }
+
+    async fn list_connections(
+        &self,
+        request: Request<v1::ListConnectionsRequest>,
+    ) -> Result<Response<v1::ListConnectionsResponse>, Status> {
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
+        let after = decode::page_token(&mut fields, &request.page_token);
+        let connector = fields.finish(|| connector)?;
+        let now = self.operations.replica.now();
+        let wanted = |state: &State, connection: &Provider| {
+            !request.problems || encode::has_problem(state, connection, now)
+        };
+        let (page, prefix) = (
+            PageRequest::new(after, request.page_size),
+            &request.user_prefix,
+        );
+        let list = self
+            .operations
+            .list_connections(&call, &connector, prefix, page, wanted);
+        let list = list.await?;
+        let connections = list
+            .items
+            .iter()
+            .filter_map(|c| self.connection(&list.state, c));
+        Ok(Response::new(v1::ListConnectionsResponse {
+            connections: connections.collect(),
+            next_page_token: encode::page_token(list.next.as_ref()),
+            server_time_ms: list.state.date(now).0,
+        }))
+    }
+
+    async fn delete_connection(
+        &self,
+        request: Request<v1::DeleteConnectionRequest>,
+    ) -> Result<Response<v1::DeleteConnectionResponse>, Status> {
+        let (call, request) = open(request)?;
+        let fields = RequestValidator::default();
+        let (connector, user) = decode::user(
+            fields,
+            &request.workspace,
+            &request.connector,
+            &request.user,
+        )?;
+        let written = self
+            .operations
+            .delete_connection(&call, &connector, &user)
+            .await?;
+        let (deleted, revoking) = written.result;
+        Ok(Response::new(v1::DeleteConnectionResponse {
+            deleted,
+            position: written.position.0,
+            revoking,
+        }))
+    }
+
+    async fn rotate_connection(
+        &self,
+        request: Request<v1::RotateConnectionRequest>,
+    ) -> Result<Response<v1::RotateConnectionResponse>, Status> {
+        let (call, request) = open(request)?;
+        let fields = RequestValidator::default();
+        let (connector, user) = decode::user(
+            fields,
+            &request.workspace,
+            &request.connector,
+            &request.user,
+        )?;
+        let wait = Duration::from_millis(request.wait_ms);
+        let written = self
+            .operations
+            .rotate_connection(&call, &connector, &user, wait)
+            .await?;
+        let (state, (outcome, credential)) = (&written.state, &written.result);
+        let outcome = match outcome {
+            RotationOutcome::Minted => Outcome::Minted,
+            RotationOutcome::Failed => Outcome::Failed,
+            RotationOutcome::Due => Outcome::Due,
+        };
+        let connection = state.providers.get(&credential.provider);
+        Ok(Response::new(v1::RotateConnectionResponse {
+            outcome: outcome.into(),
+            connection: connection.and_then(|connection| self.connection(state, connection)),
+            position: written.position.0,
+        }))
+    }
+
+    async fn import_connections(
+        &self,
+        request: Request<v1::ImportConnectionsRequest>,
+    ) -> Result<Response<v1::ImportConnectionsResponse>, Status> {
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let connector = decode::connector(&mut fields, &request.workspace, &request.connector);
+        let given = request.grants.len();
+        fields.count("grants", given, BATCH_MAX);
+        if given == 0 {
+            fields.problem("grants", "must not be empty");
+        }
+        let grants = request.grants.into_iter().take(BATCH_MAX).enumerate();
+        let grants = grants.filter_map(|(i, grant)| decode::grant(&mut fields, i, grant));
+        let grants = grants.collect();
+        let connector = fields.finish(|| connector)?;
+        let imported = self
+            .operations
+            .import_connections(&call, &connector, grants);
+        let (imported, position) = imported.await?;
+        Ok(Response::new(v1::ImportConnectionsResponse {
+            imported,
+            skipped: u32::try_from(given).unwrap_or(u32::MAX) - imported,
+            position: position.0,
+        }))
+    }
+}

@@ -1,0 +1,295 @@
+//! The connections of a connector: lists, imports, rotations and deletions.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::command::{
+    Command, DeleteConnection, Done, ImportConnections, ImportedGrant, Kind,
+};
+use evermint_core::connector::UserId;
+use evermint_core::connector::login::CODE;
+use evermint_core::credential::{Credential, RefreshConfig};
+use evermint_core::id::{CredentialId, Position, ProviderId};
+use evermint_core::profile::TokenUrl;
+use evermint_core::profile::refresh::RefreshRequest;
+use evermint_core::provider::Provider;
+use evermint_core::secret::Secret;
+use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::state::State;
+use evermint_core::strategy::ReplayPolicy;
+use evermint_core::time::{UnixMs, millis};
+use evermint_seal::Context;
+use uuid::Uuid;
+
+use super::ConnectorName;
+use crate::auth::caller::{Call, Permit};
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
+use crate::operations::page::{List, PageRequest};
+use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
+use crate::operations::{Operations, Written};
+use crate::validate::{RequestValidator, entry};
+
+/// Most connections that one page looks at.
+const SCAN_MAX: usize = 20_000;
+
+/// A grant that the connector's app got elsewhere.
+pub(crate) struct Grant {
+    pub(crate) user: UserId,
+    pub(crate) refresh_token: Secret,
+    pub(crate) last_used_at: Option<UnixMs>,
+    pub(crate) settings: BTreeMap<String, String>,
+}
+
+impl Operations {
+    pub(crate) async fn get_connection(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        user: &UserId,
+        consistent: bool,
+    ) -> Result<(Arc<State>, Arc<Provider>), Error> {
+        let (_, connector) = self.connector_of(call, named, Role::Reader).await?;
+        let mut state = self.replica.read(consistent).await?;
+        if state.connection(connector.id, user).is_none() {
+            self.replica.try_catch_up().await;
+            state = self.state();
+        }
+        let connection = state.connection(connector.id, user).cloned();
+        Ok((state, connection.ok_or_else(|| unknown(user))?))
+    }
+
+    /// Lists the connections whose user begins with `prefix` and that are `wanted`.
+    pub(crate) async fn list_connections(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        prefix: &str,
+        page: PageRequest<UserId>,
+        wanted: impl Fn(&State, &Provider) -> bool,
+    ) -> Result<List<Provider, UserId>, Error> {
+        let (_, connector) = self.connector_of(call, named, Role::Reader).await?;
+        let state = self.state();
+        let after = page.after.as_ref();
+        let from = after.map_or(prefix, |after| prefix.max(after.as_str()));
+        let (mut items, mut last, mut next) = (Vec::new(), None, None);
+        let rest = state.connections_of(connector.id, from);
+        let rest = rest.filter(|connection| connection.user() != after);
+        let has_prefix =
+            |c: &&Arc<Provider>| c.user().is_some_and(|u| u.as_str().starts_with(prefix));
+        for (seen, connection) in rest.take_while(has_prefix).enumerate() {
+            if items.len() == page.size || seen == SCAN_MAX {
+                next = last;
+                break;
+            }
+            last = connection.user().cloned();
+            if wanted(&state, connection) {
+                items.push(Arc::clone(connection));
+            }
+        }
+        Ok(List { items, next, state })
+    }
+
+    /// Deletes a connection. The result is whether it existed, and whether its grant is being revoked.
+    pub(crate) async fn delete_connection(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        user: &UserId,
+    ) -> Result<Written<(bool, bool)>, Error> {
+        let (permit, connector) = self.connector_of(call, named, Role::Maintainer).await?;
+        let state = self.replica.read(true).await?;
+        let Some(connection) = state.connection(connector.id, user) else {
+            return Ok(Written {
+                result: (false, false),
+                position: state.meta.position,
+                state,
+            });
+        };
+        let refresh = state
+            .sole_credential(connection)
+            .and_then(|c| c.refresh.as_ref());
+        let can_revoke = refresh.is_some_and(|refresh| !refresh.config.revoke_url.is_empty());
+        let written = self.disconnect(&permit, &state, connection).await?;
+        Ok(written.map(|is_deleted, _| (is_deleted, is_deleted && can_revoke)))
+    }
+
+    pub(super) async fn disconnect(
+        &self,
+        permit: &Permit,
+        state: &State,
+        connection: &Provider,
+    ) -> Result<Written<bool>, Error> {
+        let credential = credential_of(state, connection)?;
+        let secrets = state.template_of(credential).map(|t| self.open_material(t));
+        let secrets = secrets.transpose()?.unwrap_or_default();
+        let command = Command::DeleteConnection(DeleteConnection {
+            id: connection.id,
+            material: self.seal_material(&credential.id, &secrets)?,
+        });
+        self.propose(permit, command).await
+    }
+
+    /// Makes the next mint of a connection due now, and waits for its outcome.
+    pub(crate) async fn rotate_connection(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        user: &UserId,
+        wait: Duration,
+    ) -> Result<Written<(RotationOutcome, CredentialId)>, Error> {
+        let (permit, connector) = self.connector_of(call, named, Role::Maintainer).await?;
+        let look_up = |state: &State| {
+            let credential = state.sole_credential(state.connection(connector.id, user)?)?;
+            Some(credential.id.clone())
+        };
+        let credential = self.replica.find(look_up).await?;
+        let request = RotateRequest {
+            revoke_after: None,
+            wait,
+        };
+        let credential = credential.ok_or_else(|| unknown(user))?;
+        self.rotate(call, &permit, credential, request).await
+    }
+
+    /// Stores the grants of users who have no connection. Returns their number, and the position.
+    pub(crate) async fn import_connections(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        grants: Vec<Grant>,
+    ) -> Result<(u32, Position), Error> {
+        let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
+        let (state, date) = (self.replica.read(true).await?, self.replica.date());
+        let template = credential_of(&state, &connector)?;
+        let (mut fields, mut imported) = (RequestValidator::default(), Vec::new());
+        let mut tokens = BTreeMap::new();
+        for (i, grant) in grants.into_iter().enumerate() {
+            let field = format!("grants[{i}]");
+            let settings = self.check_settings(&mut fields, &field, &connector, grant.settings);
+            let config = self.connection_config(&connector, template, &settings)?;
+            let token = &grant.refresh_token;
+            let hash = self.keyring().fingerprint(&connector.workspace, token);
+            let hash = hash.map_err(|_| error::no_data_key())?;
+            let is_new = state.connection(connector.id, &grant.user).is_none();
+            let is_spent = config.replay != ReplayPolicy::Safe
+                && state.spent_tokens().find(hash, &config).is_some();
+            let problem = if token.expose().starts_with(CODE.as_bytes()) {
+                Some("is no refresh token")
+            } else if tokens
+                .insert(hash.0, grant.user.clone())
+                .is_some_and(|u| u != grant.user)
+            {
+                Some("is also that of another user")
+            } else {
+                (is_new && is_spent).then_some("was used up by another credential")
+            };
+            if let Some(problem) = problem {
+                fields.problem(format!("{field}.refresh_token"), problem);
+            }
+            let id = ProviderId(Uuid::new_v4().as_u128());
+            let credential = CredentialId {
+                provider: id,
+                key: template.id.key.clone(),
+            };
+            imported.push(ImportedGrant {
+                id,
+                user: grant.user,
+                refresh_token: self.seal(&Context::material(&credential, REFRESH_TOKEN), token)?,
+                unused_ms: grant.last_used_at.map_or(0, |at| millis(date.since(at))),
+                config: (!settings.is_empty()).then(|| Box::new(config)),
+                settings,
+            });
+        }
+        fields.finish(|| Some(()))?;
+        let command = Command::ImportConnections(ImportConnections {
+            connector: connector.id,
+            grants: imported,
+        });
+        let answer = self.try_propose(&permit, command).await?;
+        let count = match answer.outcome? {
+            Done::Imported(count) => count,
+            _ => 0,
+        };
+        let reached = self.replica.reach(answer.position).await;
+        reached.map_err(|_| error::not_applied_yet(answer.position))?;
+        Ok((count, answer.position))
+    }
+
+    /// Checks the settings of an imported connection as those of a login, and gives them their declared names.
+    fn check_settings(
+        &self,
+        fields: &mut RequestValidator,
+        field: &str,
+        connector: &Provider,
+        given: BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let mut settings = BTreeMap::new();
+        let found = self.profile_of(connector).filter(|_| !given.is_empty());
+        for (name, value) in given {
+            let wanted = found.as_ref().and_then(|found| {
+                let profile = found.profile();
+                let key = profile.config.iter().find(|key| key.is_called(&name))?;
+                let specs = profile.credentials.iter().flat_map(|c| &c.refresh);
+                let mut values = specs.flat_map(|spec| &spec.login.connection);
+                profile.wanted_value(values.find(|v| v.setting == key.name)?, &connector.config)
+            });
+            let field = entry(&format!("{field}.config"), &name);
+            match wanted.map(|wanted| (wanted.setting(&[value]), wanted.name)) {
+                Some((Ok(value), name)) => settings.extend(value.map(|value| (name, value))),
+                Some((Err(problem), _)) => {
+                    fields.problem(field, format_args!("is refused: {problem}"))
+                }
+                None => fields.problem(field, "is not a setting that a login stores"),
+            }
+        }
+        settings
+    }
+
+    /// The configuration of a connection with these settings, which can select the issuer's region.
+    pub(super) fn connection_config(
+        &self,
+        connector: &Provider,
+        template: &Credential,
+        settings: &BTreeMap<String, String>,
+    ) -> Result<RefreshConfig, Error> {
+        let refresh = template.refresh.as_ref();
+        let refresh = refresh.ok_or_else(|| error::internal("a template has a refresh"))?;
+        let mut config = refresh.config.as_ref().clone();
+        let found = self.profile_of(connector).filter(|_| !settings.is_empty());
+        if let Some(found) = found
+            && let Some(spec) = found.profile().spec_of(template)
+            && matches!(spec.token_url, TokenUrl::Template(_))
+        {
+            let mut merged = connector.config.clone();
+            merged.extend(settings.clone());
+            let mut material = spec.placed_in(&config.token_url);
+            material.extend(config.material.clone());
+            let request = RefreshRequest {
+                material,
+                ..RefreshRequest::default()
+            };
+            let own = found.profile().plan(spec, &merged, request).config;
+            if !own.token_url.is_empty() && own.token_url != config.token_url {
+                (config.token_url, config.revoke_url) = (own.token_url, own.revoke_url);
+                config.fixed_urls = own.fixed_urls;
+                config.fixed_urls.retain(|_| found.is_platform_wide());
+            }
+        }
+        Ok(config)
+    }
+}
+
+/// The one credential of a connector or a connection.
+pub(super) fn credential_of<'a>(
+    state: &'a State,
+    provider: &Provider,
+) -> Result<&'a Arc<Credential>, Error> {
+    let credential = state.sole_credential(provider);
+    credential.ok_or_else(|| error::not_found(Kind::Connector, &provider.name))
+}
+
+fn unknown(user: &UserId) -> Error {
+    error::not_found(Kind::Connection, format_args!("of user {user}"))
+}

@@ -1,0 +1,136 @@
+//! Mints of connections for their readers.
+
+use std::collections::HashSet;
+use std::sync::{Arc, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use evermint_core::command::{Command, DropExpiredTokens, MintOnDemand};
+use evermint_core::connector::BATCH_MAX;
+use evermint_core::credential::{Credential, Phase};
+use evermint_core::id::{CredentialId, Position, SandboxId, ShardId};
+use evermint_core::provider::Sandbox;
+use tokio::time::Instant;
+
+use crate::operations::Operations;
+
+/// Longest wait of a reader for the mint of a connection.
+const MINT_WAIT: Duration = Duration::from_secs(10);
+
+/// A replica that has had no leader for this long does not let readers wait.
+const LEADER_WAIT: Duration = Duration::from_secs(3);
+
+/// Time after which a reader asks for a mint again.
+const REPEAT: Duration = Duration::from_secs(1);
+
+/// Interval between searches for expired tokens, and the least time since their expiry.
+const DROP_EVERY: Duration = Duration::from_secs(60);
+
+impl Operations {
+    fn demands(&self) -> MutexGuard<'_, HashSet<CredentialId>> {
+        self.demands.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Makes a connection due if a read does that now, without waiting for the log. Returns when a reader who stays has
+    /// to call this again, unless the credential changes before.
+    pub(crate) fn demand(self: &Arc<Self>, credential: &Credential) -> Option<Duration> {
+        let (from, now) = (credential.wanted_from()?, self.replica.now());
+        if !credential.is_wanted_at(now) {
+            return (now < from).then(|| from.since(now));
+        }
+        let (id, generation) = (credential.id.clone(), credential.generation);
+        if self.demands().insert(id.clone()) {
+            let operations = Arc::clone(self);
+            tokio::spawn(async move {
+                let command = Command::MintOnDemand(MintOnDemand {
+                    credential: id.clone(),
+                    generation,
+                });
+                match operations.ports.proposer.propose(command).await {
+                    Ok(answer) => drop(operations.replica.reach(answer.position).await),
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot make a connection due yet");
+                        tokio::time::sleep(REPEAT / 2).await;
+                    }
+                }
+                operations.demands().remove(&id);
+            });
+        }
+        Some(REPEAT)
+    }
+
+    /// [`demand`](Self::demand) for all connections of a sandbox.
+    pub(crate) fn demand_all(self: &Arc<Self>, sandbox: SandboxId) -> Option<Duration> {
+        let state = self.state();
+        let connections = state.connections_in(state.sandboxes.get(&sandbox)?);
+        connections.filter_map(|c| self.demand(c)).min()
+    }
+
+    /// Lets the connections of a sandbox mint if it is time, and waits for those that have no live token.
+    pub(crate) async fn await_tokens(self: &Arc<Self>, sandbox: &Sandbox) {
+        if sandbox.user.is_none() {
+            return;
+        }
+        self.demand_all(sandbox.id);
+        let (state, now) = (self.state(), self.replica.now());
+        let connections = state.connections_in(sandbox);
+        let lacking = connections.filter(|c| c.value.iter().all(|value| value.is_expired(now)));
+        let lacking: Vec<_> = lacking.cloned().collect();
+        drop(state);
+        futures::future::join_all(lacking.iter().map(|c| self.await_token(c))).await;
+    }
+
+    /// Waits until a connection has minted since it was `old`, as long as its first attempt can succeed.
+    pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
+        let (view, until) = (&self.replica.view, Instant::now() + MINT_WAIT);
+        loop {
+            let state = self.state();
+            let credential = state.credentials.get(&old.id);
+            let waits = credential.filter(|c| c.generation == old.generation && may_mint(c));
+            let left = until.saturating_duration_since(Instant::now());
+            let has_time = !left.is_zero() && view.without_leader() < LEADER_WAIT;
+            let Some(credential) = waits.filter(|_| has_time) else {
+                return;
+            };
+            let again = self.demand(credential).unwrap_or(REPEAT);
+            let next = Position(state.meta.position.0 + 1);
+            drop(state);
+            tokio::select! {
+                _ = view.reached(next, left.min(again).min(REPEAT)) => {}
+                () = self.shutdown.cancelled() => return,
+            }
+        }
+    }
+
+    /// Removes the expired tokens of connections, which can be most of their size. Never returns.
+    pub(crate) async fn drop_expired_tokens(&self) {
+        loop {
+            tokio::time::sleep(DROP_EVERY).await;
+            let (state, (me, _)) = (self.state(), self.replica.view.identity());
+            let owner = state.shards.get(&ShardId(0));
+            if state.connection_count() == 0 || owner.is_none_or(|owner| owner.replica != me) {
+                continue;
+            }
+            let before = self.replica.now().minus(DROP_EVERY);
+            let expired = state.credentials.values().filter(|c| {
+                c.is_connection() && c.value.iter().any(|value| value.is_expired(before))
+            });
+            let expired: Vec<_> = expired.map(|credential| credential.id.clone()).collect();
+            drop(state);
+            for batch in expired.chunks(BATCH_MAX) {
+                let credentials = batch.to_vec();
+                let command = Command::DropExpiredTokens(DropExpiredTokens { credentials });
+                if let Err(error) = self.ports.proposer.propose(command).await {
+                    tracing::debug!(%error, "cannot remove expired tokens yet");
+                    break;
+                }
+            }
+        }
+    }
+}
+
+/// Whether the next mint is a first attempt.
+fn may_mint(credential: &Credential) -> bool {
+    let refresh = credential.refresh.as_ref();
+    refresh.is_some_and(|refresh| refresh.failures == 0 && !refresh.health.is_final)
+        && !matches!(credential.phase, Phase::InDoubt(_))
+}

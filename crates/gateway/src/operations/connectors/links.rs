@@ -1,0 +1,198 @@
+//! The logins of a connector's users: their links, and the confirmation by the app.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::command::{Command, Connect, NewRefresh, UpdateConnector};
+use evermint_core::connector::{LOGIN_SCOPE, UserId};
+use evermint_core::id::{CredentialId, ProviderId};
+use evermint_core::provider::Provider;
+use evermint_core::secret::Secret;
+use evermint_core::spent::REFRESH_TOKEN;
+use tokio::time::Instant;
+use url::Url;
+use uuid::Uuid;
+
+use super::connections::credential_of;
+use super::{ConnectorName, settings_of};
+use crate::auth::caller::{Call, Caller, Permit};
+use crate::auth::roles::Role;
+use crate::error::{self, Error};
+use crate::operations::login::address::without_query;
+use crate::operations::login::plan::{LoginChanges, LoginPlan};
+use crate::operations::login::steps::{Link, Pending, Target};
+use crate::operations::{Operations, RETRY_EVERY, Written};
+use crate::reason::Reason;
+
+/// How long a confirmation waits for another login of the same user.
+const OTHER_LOGIN_WAIT: Duration = Duration::from_secs(5);
+
+impl Operations {
+    /// Creates the link of a user. Also returns whether its return address was added to the connector.
+    pub(crate) async fn create_link(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        user: UserId,
+        return_to: Option<Url>,
+        ttl: Option<Duration>,
+    ) -> Result<(Link, bool), Error> {
+        self.connector_of(call, named, Role::Editor).await?;
+        // A return address may have been removed a moment ago.
+        self.replica.catch_up().await?;
+        let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
+        let login = self.stored_login_plan(call, &connector)?;
+        let state = self.state();
+        let known = state.connection(connector.id, &user);
+        let known = known.map(|c| c.config.clone()).unwrap_or_default();
+        let given: Vec<String> = connector.config.keys().cloned().collect();
+        let target = Target::Connection {
+            connector: connector.id,
+            user,
+        };
+        let mut pending = self.pending(&login, target, &given, known)?;
+        let listed = &settings_of(&connector)?.return_to;
+        let is_operator = !matches!(call.caller, Caller::Client(_));
+        let mut is_added = false;
+        pending.return_to = match (return_to, listed.as_slice()) {
+            (None, []) => None,
+            (None, [only]) => Some(only.clone()),
+            (Some(url), _) if listed.contains(&without_query(&url)) => Some(url.into()),
+            (Some(url), []) if is_operator => {
+                self.add_first_address(&permit, &connector, &url).await?;
+                is_added = true;
+                Some(url.into())
+            }
+            (_, listed) => {
+                let problem = format!(
+                    "must be one of the connector's addresses [{}]; `evermint connector update {} --return-to URL` adds one",
+                    listed.join(", "),
+                    connector.name
+                );
+                return Err(error::invalid_field("return_to", &problem));
+            }
+        };
+        let link = self.store_link(&permit, &connector, &pending, ttl).await?;
+        Ok((link, is_added))
+    }
+
+    /// The plan of a connector's login as it is stored.
+    fn stored_login_plan(&self, call: &Call, connector: &Provider) -> Result<LoginPlan, Error> {
+        // Whoever has configured the connector was allowed to.
+        let configurer = Call {
+            caller: Caller::Anyone,
+            ..call.clone()
+        };
+        let planned = self.plan_login(&configurer, connector, LoginChanges::default());
+        planned.map_err(|problem| match problem.reason {
+            Reason::InvalidArgument => error::new(
+                Reason::FailedPrecondition,
+                format!("connector {} has to be updated: {problem}", connector.name),
+            ),
+            _ => problem,
+        })
+    }
+
+    async fn add_first_address(
+        &self,
+        permit: &Permit,
+        connector: &Provider,
+        url: &Url,
+    ) -> Result<(), Error> {
+        let mut settings = settings_of(connector)?.clone();
+        settings.return_to.push(without_query(url));
+        let command = Command::UpdateConnector(Box::new(UpdateConnector {
+            id: connector.id,
+            expected_version: connector.version,
+            config: connector.config.clone(),
+            connector: settings,
+            template: None,
+            resume: false,
+        }));
+        self.propose(permit, command).await.map(drop)
+    }
+
+    /// Ends the login whose confirmation the browser of `user` has brought. The result is the connection, and whether
+    /// the issuer has not answered yet.
+    pub(crate) async fn confirm_link(
+        &self,
+        call: &Call,
+        named: &ConnectorName,
+        user: UserId,
+        confirmation: &str,
+    ) -> Result<Written<(Option<Arc<Provider>>, bool)>, Error> {
+        let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
+        let is_for_it = |target: &Target| matches!(target, Target::Connection { connector: id, .. } if *id == connector.id);
+        let (workspace, name) = (&connector.workspace, &connector.name);
+        let pending = self.end_login(&permit, workspace, name, confirmation, is_for_it);
+        let pending = pending.await?;
+        if !matches!(&pending.target, Target::Connection { user: own, .. } if *own == user) {
+            let message = "the link was made for another user, so the login was discarded; create a link for this user";
+            return Err(error::new(Reason::WrongUser, message));
+        }
+        let until = Instant::now() + OTHER_LOGIN_WAIT;
+        let (credential, position) = loop {
+            let (credential, command) = self.connect_command(&connector, &user, &pending)?;
+            match self.propose(&permit, command).await {
+                Ok(written) => break (credential, written.position),
+                // Another login or a deletion has come between.
+                Err(error)
+                    if matches!(
+                        error.reason,
+                        Reason::AlreadyExists | Reason::NotFound | Reason::TicketOutstanding
+                    ) && Instant::now() < until =>
+                {
+                    tokio::time::sleep(RETRY_EVERY).await;
+                }
+                Err(error) => return Err(error),
+            }
+        };
+        let is_pending = self.await_login(&credential, position).await?;
+        let state = self.state();
+        Ok(Written {
+            result: (
+                state.providers.get(&credential.provider).cloned(),
+                is_pending,
+            ),
+            position: state.meta.position,
+            state,
+        })
+    }
+
+    fn connect_command(
+        &self,
+        connector: &Provider,
+        user: &UserId,
+        pending: &Pending,
+    ) -> Result<(CredentialId, Command), Error> {
+        let state = self.state();
+        let template = credential_of(&state, connector)?;
+        let known = state.connection(connector.id, user).map(|known| known.id);
+        let credential = CredentialId {
+            provider: known.unwrap_or_else(|| ProviderId(Uuid::new_v4().as_u128())),
+            key: template.id.key.clone(),
+        };
+        pending.check_client(template.refresh.as_ref().map(|r| r.config.as_ref()))?;
+        let settings = &pending.deferred.values.known;
+        let mut config = self.connection_config(connector, template, settings)?;
+        if let Some(scope) = config.material.get_mut(LOGIN_SCOPE) {
+            *scope = pending.scopes.join(" ");
+        }
+        let code = Secret::from(pending.code.as_str());
+        let mut secrets = BTreeMap::from([(REFRESH_TOKEN.to_owned(), code)]);
+        pending.deferred.add_to(&mut config, &mut secrets);
+        let command = Command::Connect(Box::new(Connect {
+            connector: connector.id,
+            user: user.clone(),
+            id: credential.provider,
+            is_new: known.is_none(),
+            refresh: NewRefresh {
+                config,
+                material: self.seal_material(&credential, &secrets)?,
+            },
+            login_ends_at: pending.ends_at(self.replica.date()),
+        }));
+        Ok((credential, command))
+    }
+}

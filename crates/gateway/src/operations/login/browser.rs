@@ -1,0 +1,243 @@
+//! The steps that a browser takes: it opens the link, and returns from the issuer.
+//!
+//! A browser proves with a cookie that it has opened the link. If an answer is lost, the same browser gets it again;
+//! any other one is refused.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_core::command::{AdvanceLogin, Command};
+use evermint_core::connector::login::{CODE, Login, LoginStage};
+use evermint_core::id::Name;
+use evermint_core::profile::login::{ValueSource, is_same_issuer};
+use evermint_seal::LoginKey;
+use url::Url;
+use url::form_urlencoded::Serializer;
+use zeroize::Zeroizing;
+
+use super::address::is_loopback;
+use super::steps::{Pending, StepToken, Target, invalid};
+use super::{CALLBACK, PAGES};
+use crate::error::{self, Error};
+use crate::operations::Operations;
+use crate::reason::Reason;
+
+/// Longest code in bytes. With the other parameters, it has to fit into an item of material.
+const CODE_MAX: usize = 6_000;
+
+/// The parameters of the issuer's redirect.
+pub(crate) type Redirect = BTreeMap<String, String>;
+
+/// Where a login ends.
+pub(crate) enum Ending {
+    /// At the return address, with the confirmation or the error.
+    Return(Url),
+    /// At a page that shows the confirmation for this connector or provider.
+    Show(Name, String),
+    /// At a page that shows this error code of the issuer.
+    Denied(String),
+}
+
+impl Operations {
+    /// The redirect URI to register at issuers, if the replica knows it.
+    pub(crate) fn redirect_uri(&self) -> Option<String> {
+        self.page_url(CALLBACK).ok()
+    }
+
+    /// The URL of a page for browsers.
+    pub(crate) fn page_url(&self, page: &str) -> Result<String, Error> {
+        let own = || {
+            let state = self.state();
+            let address = &state.replicas.get(&self.replica.id())?.api_address;
+            is_loopback(&Url::parse(address).ok()?).then(|| address.clone())
+        };
+        let public = self.login.public_url.clone().or_else(own).ok_or_else(|| {
+            let message = "the replica has no address for logins; set login.public_url to the https URL at which browsers reach its API";
+            error::new(Reason::NoPublicUrl, message)
+        })?;
+        Ok([public.trim_end_matches('/'), PAGES, page].concat())
+    }
+
+    /// Opens a link in the browser with this cookie. Returns the issuer's page.
+    pub(crate) async fn open_link(&self, link: &StepToken, browser: &[u8]) -> Result<Url, Error> {
+        let login = self.stored_login_of(link).await?;
+        let key = self.login_key(link, LoginStage::Created, browser)?;
+        let state = next_token(link, &key);
+        let next_key = self.login_key(&state, LoginStage::Opened, browser)?;
+        let pending = match Pending::open(&login, &key) {
+            Some(pending) => {
+                self.advance(&login, Some(pending.seal(&next_key)?)).await?;
+                pending
+            }
+            None => Pending::open(&login, &next_key).ok_or_else(invalid)?,
+        };
+        let mut page = parse(&pending.page)?;
+        page.query_pairs_mut().append_pair("state", &state.text());
+        if pending.uses_pkce {
+            let challenge = digest(&SHA256, verifier(&next_key).as_bytes());
+            page.query_pairs_mut()
+                .append_pair("code_challenge", &URL_SAFE_NO_PAD.encode(challenge))
+                .append_pair("code_challenge_method", "S256");
+        }
+        Ok(page)
+    }
+
+    /// Takes the issuer's redirect from the browser with this cookie.
+    pub(crate) async fn receive_code(
+        &self,
+        state: &StepToken,
+        browser: &[u8],
+        redirect: &Redirect,
+    ) -> Result<Ending, Error> {
+        let login = self.stored_login_of(state).await?;
+        let key = self.login_key(state, LoginStage::Opened, browser)?;
+        let confirmation = next_token(state, &key);
+        let next_key = self.login_key(&confirmation, LoginStage::Returned, &[])?;
+        let Some(mut pending) = Pending::open(&login, &key) else {
+            let pending = Pending::open(&login, &next_key).ok_or_else(invalid)?;
+            return ending(&login, &pending, Ok(confirmation.text()));
+        };
+        // The error of another issuer is not shown either.
+        if let Err(problem) = check_issuer(&pending, redirect.get("iss")) {
+            return self.discard(&login, problem).await;
+        }
+        if let Some(code) = redirect.get("error") {
+            self.advance(&login, None).await?;
+            return ending(&login, &pending, Err(error_code(code)));
+        }
+        if let Err(problem) = take_code(&mut pending, redirect, &verifier(&key)) {
+            return self.discard(&login, &problem).await;
+        }
+        self.advance(&login, Some(pending.seal(&next_key)?)).await?;
+        ending(&login, &pending, Ok(confirmation.text()))
+    }
+
+    /// The login of a token, as the leader has it. The token is not checked yet.
+    async fn stored_login_of(&self, token: &StepToken) -> Result<Arc<Login>, Error> {
+        let state = self.replica.read(true).await?;
+        let login = state.logins.get(&token.id);
+        let login = login.filter(|login| !login.id.has_expired(login.stage, self.replica.now()));
+        login.cloned().ok_or_else(invalid)
+    }
+
+    /// Takes the next step, or with `None` ends the login. The secret of the step authorizes this.
+    async fn advance(&self, login: &Login, sealed: Option<Vec<u8>>) -> Result<(), Error> {
+        let command = Command::AdvanceLogin(AdvanceLogin::new(login.id, login.stage, sealed));
+        let answer = self.ports.proposer.propose(command).await?;
+        answer.outcome.map(drop).map_err(|_| invalid())
+    }
+
+    async fn discard(&self, login: &Login, problem: &str) -> Result<Ending, Error> {
+        self.advance(login, None).await?;
+        let message = format!("the login was discarded: {problem}");
+        Err(error::new(Reason::LoginFailed, message))
+    }
+}
+
+fn next_token(token: &StepToken, key: &LoginKey) -> StepToken {
+    StepToken {
+        id: token.id,
+        secret: Zeroizing::new(*key.next_secret()),
+    }
+}
+
+/// The PKCE verifier of an opened login. The issuer gets it, so it must not reveal the confirmation.
+fn verifier(opened: &LoginKey) -> Zeroizing<String> {
+    let input = Zeroizing::new([&b"verifier"[..], &opened.next_secret()[..]].concat());
+    Zeroizing::new(URL_SAFE_NO_PAD.encode(digest(&SHA256, &input)))
+}
+
+/// Checks that the redirect comes from the issuer to which the code will be sent
+/// ([RFC 9207 §2.4](https://www.rfc-editor.org/rfc/rfc9207#section-2.4)): all issuers share the redirect URI. An
+/// issuer whose name is not known has to be at the origin of its login page or its token endpoint.
+fn check_issuer(pending: &Pending, iss: Option<&String>) -> Result<(), &'static str> {
+    let origin = |url: &str| Url::parse(url).ok().map(|url| url.origin());
+    match (iss, &pending.issuer) {
+        (None, _) if pending.requires_iss => Err("the redirect does not name its issuer"),
+        (None, _) => Ok(()),
+        (Some(iss), Some(known)) if is_same_issuer(known, iss) => Ok(()),
+        (Some(_), Some(_)) => Err("the redirect comes from another issuer"),
+        (Some(iss), None) => {
+            let own = [origin(&pending.page), origin(&pending.client.0)];
+            match origin(iss).is_some_and(|iss| own.contains(&Some(iss))) {
+                true => Ok(()),
+                false => Err(
+                    "the redirect comes from another issuer; if it is the right one, the setting authorization_issuer has to name it",
+                ),
+            }
+        }
+    }
+}
+
+/// Stores the parameters of the token request, and the values of the connection that the redirect has.
+fn take_code(pending: &mut Pending, redirect: &Redirect, verifier: &str) -> Result<(), String> {
+    let code = redirect.get("code");
+    let code = code.filter(|code| (1..=CODE_MAX).contains(&code.len()));
+    let mut form = Serializer::for_suffix(CODE.to_owned(), CODE.len());
+    form.append_pair("code", code.ok_or("the redirect has no usable code")?)
+        .append_pair("redirect_uri", &pending.redirect_uri);
+    if pending.uses_pkce {
+        form.append_pair("code_verifier", verifier);
+    }
+    pending.code = form.finish();
+    let values = &mut pending.deferred.values;
+    for wanted in values
+        .wanted
+        .extract_if(.., |w| w.value.source == ValueSource::Redirect)
+    {
+        let found = redirect.get(&wanted.value.field).filter(|v| !v.is_empty());
+        let value = wanted.setting(&Vec::from_iter(found.cloned()))?;
+        values.known.extend(value.map(|value| (wanted.name, value)));
+    }
+    Ok(())
+}
+
+/// An error code of the issuer, or a general one for anything else.
+fn error_code(code: &str) -> String {
+    let is_plain = code.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
+    match is_plain && (1..=64).contains(&code.len()) {
+        true => code.to_owned(),
+        false => "login_failed".to_owned(),
+    }
+}
+
+/// `result` is the confirmation, or the issuer's error code.
+fn ending(
+    login: &Login,
+    pending: &Pending,
+    result: Result<String, String>,
+) -> Result<Ending, Error> {
+    let Some(address) = &pending.return_to else {
+        return Ok(match result {
+            Ok(confirmation) => Ending::Show(login.target.clone(), confirmation),
+            Err(code) => Ending::Denied(code),
+        });
+    };
+    let kind = match pending.target {
+        Target::Connection { .. } => "connector",
+        Target::Provider { .. } => "provider",
+    };
+    let (name, value) = match &result {
+        Ok(confirmation) => ("confirmation", confirmation),
+        Err(code) => ("error", code),
+    };
+    let (given, mut url) = (parse(address)?, parse(address)?);
+    let own = [kind, "confirmation", "error"];
+    url.query_pairs_mut()
+        .clear()
+        .extend_pairs(
+            given
+                .query_pairs()
+                .filter(|(name, _)| !own.contains(&&**name)),
+        )
+        .append_pair(kind, login.target.as_str())
+        .append_pair(name, value);
+    Ok(Ending::Return(url))
+}
+
+fn parse(url: &str) -> Result<Url, Error> {
+    Url::parse(url).map_err(|_| error::internal("a stored login has an address that is no URL"))
+}

@@ -1,0 +1,373 @@
+//! The content of a login, its first step and its last.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_core::command::{AdvanceLogin, Command, CreateLogin};
+use evermint_core::connector::UserId;
+use evermint_core::connector::login::{Login, LoginId, LoginStage, LoginValues};
+use evermint_core::credential::{RefreshConfig, Verdict};
+use evermint_core::encoding;
+use evermint_core::id::{CredentialId, Name, Position, ProviderId, Workspace};
+use evermint_core::provider::Provider;
+use evermint_core::state::State;
+use evermint_core::time::UnixMs;
+use evermint_seal::LoginKey;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+use zeroize::{Zeroize as _, Zeroizing};
+
+use super::CALLBACK;
+use super::plan::{LoginPlan, setting};
+use crate::auth::caller::Permit;
+use crate::error::{self, Error};
+use crate::operations::Operations;
+use crate::operations::refresh::login::{DeferredLogin, api_urls, wanted_values};
+use crate::reason::Reason;
+
+/// How long a link can be opened, unless the request says otherwise.
+const LINK_TTL: Duration = Duration::from_secs(600);
+
+/// Longest wait for the exchange of a code.
+const EXCHANGE_WAIT: Duration = Duration::from_secs(20);
+
+/// Largest content of a login in bytes.
+const CONTENT_MAX: usize = 48 << 10;
+
+/// The encrypted content of a login.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Pending {
+    pub(crate) target: Target,
+    /// The issuer's login page with all parameters, except for the state and the PKCE challenge.
+    pub(super) page: String,
+    pub(super) redirect_uri: String,
+    pub(super) uses_pkce: bool,
+    /// The only accepted `iss`, if it is known.
+    pub(super) issuer: Option<String>,
+    pub(super) requires_iss: bool,
+    /// The endpoint and the client for which the code is issued.
+    pub(super) client: (String, String),
+    pub(crate) scopes: Vec<String>,
+    /// The days after which the issuer ends a login.
+    lifetime_days: Option<u16>,
+    pub(crate) deferred: DeferredLogin,
+    /// `None` for a page that shows the confirmation.
+    pub(crate) return_to: Option<String>,
+    /// The material for `refresh_token`; empty before the issuer's redirect.
+    pub(crate) code: String,
+}
+
+/// What a login is for.
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Target {
+    Connection {
+        connector: ProviderId,
+        user: UserId,
+    },
+    Provider {
+        /// `None` if the login creates it.
+        id: Option<ProviderId>,
+        /// The only caller who may confirm it.
+        operator: String,
+        /// The encoded request, which may contain a client secret.
+        request: Vec<u8>,
+    },
+}
+
+impl Drop for Pending {
+    fn drop(&mut self) {
+        self.code.zeroize();
+        if let Target::Provider { request, .. } = &mut self.target {
+            request.zeroize();
+        }
+    }
+}
+
+impl Pending {
+    /// The date at which a login that is made `now` ends.
+    pub(crate) fn ends_at(&self, now: UnixMs) -> Option<UnixMs> {
+        let days = self.lifetime_days.map(u64::from);
+        days.map(|days| now + Duration::from_secs(days * 86_400))
+    }
+
+    /// Refuses to send the code to another endpoint than that of the issuer who made it.
+    pub(crate) fn check_client(&self, config: Option<&RefreshConfig>) -> Result<(), Error> {
+        match config.map(client_of).as_ref() == Some(&self.client) {
+            true => Ok(()),
+            false => Err(error::new(
+                Reason::LinkInvalid,
+                "the client or its token endpoint has changed since the link was made; create a new one",
+            )),
+        }
+    }
+
+    pub(super) fn seal(&self, key: &LoginKey) -> Result<Vec<u8>, Error> {
+        let content = Zeroizing::new(encoding::encode(self));
+        if content.len() > CONTENT_MAX {
+            let problem = format!("needs more than {CONTENT_MAX} bytes for the login");
+            return Err(error::invalid_field("request", &problem));
+        }
+        key.seal(&content).map_err(|_| no_randomness())
+    }
+
+    /// The content of `login`, if `key` is for its stage.
+    pub(super) fn open(login: &Login, key: &LoginKey) -> Option<Self> {
+        encoding::decode(key.open(&login.sealed)?.expose()).ok()
+    }
+}
+
+fn client_of(config: &RefreshConfig) -> (String, String) {
+    let id = config.material.get("client_id").cloned();
+    (config.token_url.clone(), id.unwrap_or_default())
+}
+
+/// The text with which a browser takes the next step of a login: the end of the link, the state, or the confirmation.
+pub(crate) struct StepToken {
+    pub(crate) id: LoginId,
+    pub(super) secret: Zeroizing<[u8; 32]>,
+}
+
+impl StepToken {
+    pub(crate) fn parse(text: &str) -> Result<Self, Error> {
+        let parsed = URL_SAFE_NO_PAD.decode(text).ok().map(Zeroizing::new);
+        let token = parsed.and_then(|bytes| {
+            let (random, rest) = bytes.split_first_chunk()?;
+            let (end, secret) = rest.split_first_chunk()?;
+            Some(Self {
+                id: LoginId {
+                    link_ends_at: UnixMs(u64::from_be_bytes(*end)),
+                    random: u64::from_be_bytes(*random),
+                },
+                secret: Zeroizing::new(secret.try_into().ok()?),
+            })
+        });
+        token.ok_or_else(invalid)
+    }
+
+    pub(super) fn text(&self) -> String {
+        let (end, random) = (
+            self.id.link_ends_at.0.to_be_bytes(),
+            self.id.random.to_be_bytes(),
+        );
+        URL_SAFE_NO_PAD.encode(Zeroizing::new(
+            [&random[..], &end[..], &self.secret[..]].concat(),
+        ))
+    }
+}
+
+/// A stored link.
+pub(crate) struct Link {
+    pub(crate) url: String,
+    pub(crate) expires_at: UnixMs,
+    pub(crate) return_to: Option<String>,
+    pub(crate) redirect_uri: String,
+    pub(crate) position: Position,
+}
+
+impl Operations {
+    /// The content of a new login. It looks for no setting that was `given`, and keeps the `known` ones that it does not
+    /// find again.
+    pub(crate) fn pending(
+        &self,
+        login: &LoginPlan,
+        target: Target,
+        given: &[String],
+        known: BTreeMap<String, String>,
+    ) -> Result<Pending, Error> {
+        let (plan, profile) = (&login.plan, login.profile.profile());
+        let redirect_uri = self.page_url(CALLBACK)?;
+        let client = client_of(&plan.config);
+        let mut rules = plan.login.rules.clone();
+        rules.add_target(&plan.config.material);
+        let mut parameters = rules.page_parameters(&login.scopes);
+        let mut page = login.page()?;
+        // The page's own query has priority.
+        parameters.retain(|name, _| name == "scope" || page.query_pairs().all(|(n, _)| n != *name));
+        page.query_pairs_mut()
+            .append_pair("response_type", "code")
+            .append_pair("client_id", &client.1)
+            .append_pair("redirect_uri", &redirect_uri)
+            .extend_pairs(parameters);
+        let mut settings = login.provider.config.clone();
+        settings.extend(known.clone());
+        let values = wanted_values(profile, plan, given);
+        let wanted = values
+            .iter()
+            .filter_map(|value| profile.wanted_value(value, &settings));
+        let wanted = wanted.collect();
+        Ok(Pending {
+            target,
+            page: page.into(),
+            redirect_uri,
+            uses_pkce: !rules.refuses_pkce,
+            issuer: settings.get(setting::ISSUER).cloned(),
+            requires_iss: settings
+                .get(setting::RESPONSE_ISS)
+                .is_some_and(|v| v == "required"),
+            client,
+            scopes: login.scopes.clone(),
+            lifetime_days: login.spec.login_lifetime_days,
+            deferred: DeferredLogin {
+                values: LoginValues { known, wanted },
+                api_urls: api_urls(&login.profile, &values),
+            },
+            return_to: None,
+            code: String::new(),
+        })
+    }
+
+    /// Stores a new login of a provider or a connector.
+    pub(crate) async fn store_link(
+        &self,
+        permit: &Permit,
+        of: &Provider,
+        pending: &Pending,
+        ttl: Option<Duration>,
+    ) -> Result<Link, Error> {
+        let token = StepToken {
+            id: LoginId {
+                link_ends_at: self.replica.now() + ttl.unwrap_or(LINK_TTL),
+                // The text of a token then begins with a letter, so no command line takes it for an option.
+                random: u64::from_be_bytes(*random()?) >> 1,
+            },
+            secret: random()?,
+        };
+        let stage = LoginStage::Created;
+        let login = Login {
+            id: token.id,
+            workspace: of.workspace.clone(),
+            target: of.name.clone(),
+            stage,
+            sealed: pending.seal(&self.login_key(&token, stage, &[])?)?,
+        };
+        let user = match &pending.target {
+            Target::Connection { user, .. } => Some(user.clone()),
+            Target::Provider { .. } => None,
+        };
+        let command = Command::CreateLogin(Box::new(CreateLogin { login, user }));
+        let written = self.propose(permit, command).await?;
+        Ok(Link {
+            url: self.page_url(&token.text())?,
+            expires_at: written.state.date(token.id.link_ends_at),
+            return_to: pending.return_to.clone(),
+            redirect_uri: pending.redirect_uri.clone(),
+            position: written.position,
+        })
+    }
+
+    /// Uses a confirmation up, and returns its login. One for another object than the named one stays as it is.
+    pub(crate) async fn end_login(
+        &self,
+        permit: &Permit,
+        workspace: &Workspace,
+        name: &Name,
+        confirmation: &str,
+        is_for_it: impl Fn(&Target) -> bool,
+    ) -> Result<Pending, Error> {
+        let (token, stage) = (StepToken::parse(confirmation.trim())?, LoginStage::Returned);
+        let key = self.login_key(&token, stage, &[])?;
+        let state = self.replica.read(true).await?;
+        let login = state.logins.get(&token.id);
+        let login = login.filter(|login| login.workspace == *workspace && login.target == *name);
+        let pending = login.and_then(|login| Pending::open(login, &key));
+        let pending = pending
+            .filter(|p| is_for_it(&p.target))
+            .ok_or_else(invalid)?;
+        let command = Command::AdvanceLogin(AdvanceLogin::new(token.id, stage, None));
+        match self.propose(permit, command).await {
+            Err(error) if error.reason == Reason::NotFound => Err(invalid()),
+            ended => ended.map(|_| pending),
+        }
+    }
+
+    /// Waits for the exchange of the code that the command at `position` has given to a credential. Returns whether the
+    /// issuer has not answered yet.
+    pub(crate) async fn await_login(
+        &self,
+        credential: &CredentialId,
+        position: Position,
+    ) -> Result<bool, Error> {
+        let until = Instant::now() + EXCHANGE_WAIT;
+        loop {
+            let state = self.state();
+            if let Some(ended) = outcome(&state, credential, position) {
+                let failed = |why| {
+                    error::new(
+                        Reason::LoginFailed,
+                        format!("the login did not succeed: {why}"),
+                    )
+                };
+                return ended.map(|()| false).map_err(failed);
+            }
+            let next = Position(state.meta.position.0 + 1);
+            drop(state);
+            let left = until.saturating_duration_since(Instant::now());
+            let has_changed = tokio::select! {
+                has_changed = self.replica.view.reached(next, left) => has_changed,
+                () = self.shutdown.cancelled() => false,
+            };
+            if !has_changed || left.is_zero() {
+                return Ok(true);
+            }
+        }
+    }
+
+    pub(super) fn login_key(
+        &self,
+        token: &StepToken,
+        stage: LoginStage,
+        browser: &[u8],
+    ) -> Result<LoginKey, Error> {
+        let key = LoginKey::new(self.keyring(), token.id, stage, &*token.secret, browser);
+        key.map_err(|_| error::no_data_key())
+    }
+}
+
+/// How the login that was stored at `position` has ended; `None` while its code can still be exchanged.
+fn outcome(state: &State, id: &CredentialId, position: Position) -> Option<Result<(), String>> {
+    let credential = state.credentials.get(id);
+    let Some(refresh) = credential.and_then(|c| c.refresh.as_ref()) else {
+        return Some(Err("the credential was deleted meanwhile".to_owned()));
+    };
+    if refresh
+        .trial()
+        .is_some_and(|trial| trial.refresh.epoch.0 == position.0)
+    {
+        return None;
+    }
+    if refresh.epoch.0 != position.0 {
+        let rejected = refresh
+            .rejected()
+            .filter(|rejected| rejected.asked == position);
+        return Some(Err(match rejected {
+            Some(rejected) => format!("{}; the earlier grant stays", rejected.cause),
+            None => "another change has replaced it".to_owned(),
+        }));
+    }
+    let health = &refresh.health;
+    match health.verdict {
+        _ if !refresh.is_logging_in() => Some(Ok(())),
+        Verdict::NeedsReauthorization | Verdict::Misconfigured => {
+            Some(Err(format!("{}; {}", health.cause, health.remedy)))
+        }
+        _ => None,
+    }
+}
+
+/// The same answer for whatever is wrong with a token, so that a guess learns nothing.
+pub(super) fn invalid() -> Error {
+    let message = "the link is not valid: it has expired, was used already, or is incomplete; ask for a new one";
+    error::new(Reason::LinkInvalid, message)
+}
+
+pub(crate) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, Error> {
+    let mut bytes = Zeroizing::new([0; N]);
+    aws_lc_rs::rand::fill(&mut *bytes).map_err(|_| no_randomness())?;
+    Ok(bytes)
+}
+
+fn no_randomness() -> Error {
+    error::internal("the system provides no random numbers")
+}

@@ -1,0 +1,332 @@
+//! The tokens of users: who gets them, and when they are minted.
+
+use evermint_core::command::Command;
+use tonic::Streaming;
+
+use super::*;
+use crate::clients::{GRANT, post};
+
+async fn next_bundle(watch: &mut Streaming<v1::WatchBundleResponse>) -> v1::Bundle {
+    let next = async {
+        loop {
+            if let Some(bundle) = watch.message().await.unwrap().unwrap().bundle {
+                return bundle;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), next)
+        .await
+        .unwrap()
+}
+
+/// The next bundle that has this token, or with `None` one that asks for a login.
+async fn bundle_with(
+    watch: &mut Streaming<v1::WatchBundleResponse>,
+    token: Option<&str>,
+) -> v1::Bundle {
+    loop {
+        let bundle = next_bundle(watch).await;
+        let served = bundle.credentials[0].token.as_ref();
+        if served.map(|t| &*t.values["ACCESS_TOKEN"]) == token
+            && bundle.logins.is_empty() == token.is_some()
+        {
+            return bundle;
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_user_and_no_app_gets_the_token_of_another() {
+    let w = World::start().await;
+    done(w.connect("ann", "good").await);
+    done(w.connect("bob", "good").await);
+    let of_ann = w.sandbox("task", "ann").await;
+    let read = async |path: &str| {
+        let request = http(&w.harness, Method::GET, path).bearer_auth(&of_ann);
+        send(request.header("accept", "application/json")).await
+    };
+    for own in ["/v1/token/calendar", "/v1/token/calendar?user=ann"] {
+        assert_eq!(done(read(own).await)["value"], "live-1");
+    }
+    for other in ["bob", "Ann", "nobody"] {
+        refused(
+            read(&format!("/v1/token/calendar?user={other}")).await,
+            403,
+            "permission-denied",
+        );
+    }
+    refused(
+        read("/v1/connectors/calendar/connections").await,
+        403,
+        "permission-denied",
+    );
+    let without_user = json!({"name": "shared", "providers": ["calendar"]});
+    refused(
+        w.admin(Method::POST, "/v1/sandboxes", without_user).await,
+        409,
+        "failed-precondition",
+    );
+    refused(w.read("").await, 400, "invalid-argument");
+
+    // The app of another connector, and that of the same name in another workspace.
+    let mut elsewhere = request("calendar");
+    elsewhere.workspace = "team-b".to_owned();
+    let confirmation = Browser::default()
+        .log_in(&w.harness, &w.link("eve").await, "good")
+        .await;
+    for connector in [request("mail"), elsewhere] {
+        let app = add_app(&w.harness, connector).await;
+        let token = "/v1/token/calendar?user=ann&workspace=default";
+        refused(
+            w.by(&app, Method::GET, token, Value::Null).await,
+            404,
+            "unknown-credential",
+        );
+        let user = json!({"workspace": "default", "user": "eve"});
+        let confirm = json!({"workspace": "default", "user": "eve", "confirmation": confirmation});
+        for (method, path, body) in [
+            (Method::GET, "connections?workspace=default", Value::Null),
+            (
+                Method::GET,
+                "connections/ann?workspace=default",
+                Value::Null,
+            ),
+            (
+                Method::DELETE,
+                "connections/ann?workspace=default",
+                Value::Null,
+            ),
+            (Method::POST, "links", user),
+            (Method::POST, "links:confirm", confirm),
+        ] {
+            let path = format!("/v1/connectors/calendar/{path}");
+            refused(
+                w.by(&app, method, &path, body).await,
+                403,
+                "permission-denied",
+            );
+        }
+        let own = json!({"user": "eve", "confirmation": confirmation});
+        for name in ["mail", "calendar"] {
+            let path = format!("/v1/connectors/{name}/links:confirm");
+            assert!(
+                w.by(&app, Method::POST, &path, own.clone())
+                    .await
+                    .0
+                    .is_client_error()
+            );
+        }
+    }
+    done(w.confirm("eve", &confirmation).await);
+}
+
+#[tokio::test]
+async fn the_client_of_a_connector_can_do_nothing_else() {
+    let w = World::start().await;
+    let provider = json!({"name": "p", "type": "generic", "labels": {"a": "b"}, "credentials": {"KEY": {"value": "v"}}});
+    done(w.admin(Method::POST, "/v1/providers", provider).await);
+    refused(
+        w.by(&w.app, Method::GET, "/v1/token/p", Value::Null).await,
+        404,
+        "unknown-credential",
+    );
+    for more in [
+        json!({"add_credentials": ["p"]}),
+        json!({"labels": {"a": "b"}}),
+    ] {
+        refused(
+            w.admin(Method::PATCH, "/v1/clients/calendar", more).await,
+            409,
+            "failed-precondition",
+        );
+    }
+    let login = format!(
+        "Basic {}",
+        base64_of(&format!("{}:{}", w.app.id, w.app.secret))
+    );
+    for method in evermint_gateway::METHODS
+        .iter()
+        .filter(|m| m.path.starts_with("/evermint."))
+    {
+        let called = crate::calls::call(&w.harness, method.path, Some(&login)).await;
+        let is_its = matches!(
+            method.callers,
+            evermint_gateway::AllowedCallers::ClientOr(_)
+        );
+        let is_refused = called.is_err_and(|status| status.code() == tonic::Code::Unauthenticated);
+        assert_eq!(is_refused, !is_its, "{}", method.path);
+    }
+
+    // An ordinary client manages nothing, and cannot be given a connector.
+    let client = |credential: &str| json!({"name": "ci", "credentials": [credential]});
+    refused(
+        w.admin(Method::POST, "/v1/clients", client("calendar"))
+            .await,
+        400,
+        "invalid-argument",
+    );
+    let created = done(w.admin(Method::POST, "/v1/clients", client("p")).await);
+    let ci = Created {
+        id: created["client"]["id"].as_str().unwrap().to_owned(),
+        secret: created["secret"].as_str().unwrap().to_owned(),
+    };
+    for name in ["calendar", "p"] {
+        let path = format!("/v1/connectors/{name}/connections");
+        refused(
+            w.by(&ci, Method::GET, &path, Value::Null).await,
+            403,
+            "permission-denied",
+        );
+    }
+    refused(
+        w.by(&ci, Method::GET, "/v1/token/p?user=ann", Value::Null)
+            .await,
+        400,
+        "invalid-argument",
+    );
+}
+
+fn base64_of(text: &str) -> String {
+    base64::Engine::encode(&base64::engine::general_purpose::STANDARD, text)
+}
+
+#[tokio::test]
+async fn a_refusal_says_who_has_to_log_in_and_how() {
+    let mut connector = request("calendar");
+    connector.connect_url = "https://app.example/connect".to_owned();
+    let w = World::with(connector, config()).await;
+    let check = async |grant: &str| {
+        let over_http = refused(w.read("ann").await, 409, "login-required");
+        let over_oauth = post(&w.harness, Some(&w.app), &[GRANT, ("user", "ann")]).await;
+        for body in [over_http, refused(over_oauth, 400, "interaction_required")] {
+            let fields = ["connector", "user", "grant", "link_path", "connect_url"];
+            let expected = [
+                "calendar",
+                "ann",
+                grant,
+                "/v1/connectors/calendar/links",
+                "https://app.example/connect",
+            ];
+            assert_eq!(fields.map(|name| body[name].as_str().unwrap()), expected);
+        }
+    };
+    check("missing").await;
+    done(w.connect("ann", "good").await);
+    let form = [GRANT, ("scope", "calendar"), ("user", "ann")];
+    assert_eq!(
+        done(post(&w.harness, Some(&w.app), &form).await)["access_token"],
+        "live-1"
+    );
+
+    // The user revokes the grant at the issuer.
+    w.issuer.refuse_all(true);
+    w.pass(HOUR);
+    check("ended").await;
+    assert_eq!(w.issuer.presented().len(), 2);
+}
+
+#[tokio::test]
+async fn a_running_sandbox_gets_the_token_after_the_login_under_the_same_placeholder() {
+    let w = World::start().await;
+    w.sandbox("task", "ann").await;
+    let request = v1::WatchBundleRequest {
+        sandbox: "task".to_owned(),
+        ..Default::default()
+    };
+    let watch = w.harness.bundles().watch_bundle(by(ADMIN, request)).await;
+    let mut watch = watch.unwrap().into_inner();
+    let mut seen = vec![bundle_with(&mut watch, None).await];
+    let why = seen[0].credentials[0].unavailable.as_ref().unwrap();
+    assert_eq!(why.verdict(), v1::Verdict::NeedsReauthorization);
+
+    done(w.connect("bob", "good").await);
+    done(w.connect("ann", "good").await);
+    seen.push(bundle_with(&mut watch, Some("live-2")).await);
+
+    // An API refuses the token, and the issuer the grant.
+    w.issuer.refuse_all(true);
+    let report = json!({"provider": "calendar", "credential_key": "ACCESS_TOKEN", "generation": 1});
+    done(
+        w.admin(Method::POST, "/v1/sandboxes/task/bundle:report", report)
+            .await,
+    );
+    seen.push(bundle_with(&mut watch, None).await);
+    w.issuer.refuse_all(false);
+    done(w.connect("ann", "good").await);
+    seen.push(bundle_with(&mut watch, Some("live-4")).await);
+
+    // The watch keeps the connection minted.
+    w.pass(HOUR - Duration::from_secs(60));
+    let secret = json!({"credentials": {"client_secret": {"value": "new"}}});
+    done(
+        w.admin(Method::PATCH, "/v1/connectors/calendar", secret)
+            .await,
+    );
+    seen.push(bundle_with(&mut watch, Some("live-5")).await);
+
+    done(
+        w.by(
+            &w.app,
+            Method::DELETE,
+            "/v1/connectors/calendar/connections/ann",
+            Value::Null,
+        )
+        .await,
+    );
+    seen.push(bundle_with(&mut watch, None).await);
+    let grants: Vec<_> = seen
+        .iter()
+        .flat_map(|b| &b.logins)
+        .map(|l| (&*l.user, &*l.grant))
+        .collect();
+    assert_eq!(
+        grants,
+        [("ann", "missing"), ("ann", "ended"), ("ann", "missing")]
+    );
+    for pair in seen.windows(2) {
+        assert!(pair[0].generation <= pair[1].generation);
+        assert_eq!(
+            pair[0].credentials[0].variables,
+            pair[1].credentials[0].variables
+        );
+    }
+}
+
+#[tokio::test]
+async fn an_idle_connection_is_minted_once_however_many_ask() {
+    let w = World::start().await;
+    done(w.import(&["ann", "bob", "eve"]).await);
+    w.sandbox("task", "eve").await;
+    for round in 1..=2 {
+        w.pass(30 * HOUR);
+        let path = "/v1/connectors/calendar/connections/ann";
+        let idle = &done(w.by(&w.app, Method::GET, path, Value::Null).await)["connection"];
+        assert_eq!((&idle["idle"], &idle["cause"]), (&json!(true), &json!("")));
+        let tokens = futures::future::join_all((0..20).map(|_| w.token("ann"))).await;
+        assert_eq!(tokens, vec![format!("live-{round}"); 20]);
+        assert_eq!(w.issuer.presented(), vec!["rt-ann"; round]);
+    }
+    let log = w.harness.cluster.log();
+    assert_eq!(
+        log.iter()
+            .filter(|c| matches!(c, Command::MintOnDemand(_)))
+            .count(),
+        2
+    );
+
+    // A read shortly before the expiry gets the old token, and the next one is minted meanwhile.
+    w.pass(HOUR - Duration::from_secs(120));
+    assert_eq!(w.token("ann").await, "live-2");
+    while w.token("ann").await == "live-2" {}
+    assert_eq!(w.token("ann").await, "live-3");
+
+    let bundle = done(
+        w.admin(Method::GET, "/v1/sandboxes/task/bundle", Value::Null)
+            .await,
+    );
+    assert_eq!(
+        bundle["bundle"]["credentials"][0]["token"]["values"]["ACCESS_TOKEN"],
+        "live-4"
+    );
+    assert_eq!(w.issuer.presented()[3..], ["rt-eve"]);
+}
