@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 use evermint_core::proxy::ProxyRule;
 use evermint_core::settings::Settings as ClusterSettings;
-use evermint_gateway::RoleRule;
+use evermint_gateway::{RoleRule, web_address};
 use evermint_minter::{CommandLine, EndpointOverride, EndpointPattern, IpNetwork, TokenDirectory};
 use evermint_process::duration::Time;
 pub use evermint_process::duration::cluster_setting;
@@ -29,9 +29,9 @@ use serde::{Deserialize, Serialize};
 use crate::settings::export_target::ExportTarget;
 
 /// The sections of the file: a key below `[api]` is the setting `api_…`.
-const SECTIONS: [&str; 15] = [
-    "api", "admin", "oidc", "peer", "kek", "memory", "raft", "store", "backup", "audit", "issuers",
-    "exec", "limit", "log", "trace",
+const SECTIONS: [&str; 16] = [
+    "api", "login", "admin", "oidc", "peer", "kek", "memory", "raft", "store", "backup", "audit",
+    "issuers", "exec", "limit", "log", "trace",
 ];
 
 /// Settings that exist only in the file.
@@ -191,6 +191,15 @@ settings! {
     /// uri:spiffe://example.org/ci/*.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "API")]
     value api_client_roles: Vec<RoleRule> = Vec::new();
+
+    /// The https URL at which browsers reach the API of any replica, for the links with which users log in. Only
+    /// /connect/ has to be public. Issuers get the redirect URI URL/connect/callback. Default: api_advertise, if it is
+    /// on loopback.
+    #[arg(long, value_name = "URL", help_heading = "Hosted logins")]
+    maybe login_public_url: String = None;
+    /// Addresses to which the hosted logins of operators may return, besides the console and those on loopback.
+    #[arg(long, value_delimiter = ',', value_name = "URL,…", help_heading = "Hosted logins")]
+    value login_return_to: Vec<String> = Vec::new();
 
     /// Address of probes (/livez, /readyz, /healthz) and /metrics, in plain text and without a token. They show
     /// names of providers and issuers, and no secrets. Browsers on the same host find the console here.
@@ -363,6 +372,9 @@ settings! {
     /// Credentials of a workspace. It may have as many sandboxes, and a fifth as many providers.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_credentials: usize = 100_000;
+    /// Connections of users in a workspace, over all of its connectors.
+    #[arg(long, value_name = "N", help_heading = "Limits")]
+    value limit_users: usize = 1_000_000;
 
     /// Format of log lines on standard error.
     #[arg(long, value_enum, value_name = "FORMAT", help_heading = "Log")]
@@ -400,6 +412,7 @@ impl Settings {
     /// # Errors
     /// A usage error that names the invalid setting.
     pub fn check(&self) -> Result<()> {
+        self.check_login()?;
         let given = toml::Table::try_from(self)?;
         let is_given = |name: &&str| match given.get(*name) {
             None => false,
@@ -506,6 +519,24 @@ impl Settings {
             found.push((peer, format!("the peer port at {peer} has no mutual TLS")));
         }
         found
+    }
+
+    fn check_login(&self) -> Result<()> {
+        let public = self
+            .login_public_url
+            .iter()
+            .map(|url| ("login_public_url", url));
+        let returns = self
+            .login_return_to
+            .iter()
+            .map(|url| ("login_return_to", url));
+        for (name, url) in public.chain(returns) {
+            let url = web_address(url).map_err(|problem| usage(format!("{name} {problem}")))?;
+            if url.query().is_some() {
+                return Err(usage(format!("{name} must have no query")));
+            }
+        }
+        Ok(())
     }
 
     /// Refuses unsafe settings that were not requested, and requested ones outside of loopback.

@@ -59,6 +59,8 @@ evermint_metrics::metrics! {
         tickets: IntGauge = "evermint_tickets";
         /// Credentials with a refresh, by verdict. `in-doubt` are mints with an unknown outcome.
         credentials: IntGaugeVec = "evermint_credentials", "verdict";
+        /// The connections of a connector's users, by status. An idle one is fresh. No other metric of credentials counts them.
+        connections: IntGaugeVec = "evermint_connections", "workspace", "connector", "verdict";
         /// Time until the first token of a provider expires; negative if it has. At most 1,000 providers.
         token_remaining: GaugeVec = "evermint_token_remaining_seconds", "workspace", "provider";
         /// Tokens of a provider that should have been replaced: less than half of the planned time is left.
@@ -157,11 +159,18 @@ impl Snapshot {
         self.tickets.set(count(state.ticketed().count()));
         let verdicts = VERDICTS.map(|v| (v, self.credentials.with_label_values(&[v.as_str()])));
         let mut providers: BTreeMap<ProviderId, (UnixMs, u32)> = BTreeMap::new();
+        let mut connections: BTreeMap<(ProviderId, &str), usize> = BTreeMap::new();
         for credential in state.credentials.values() {
-            if credential.refresh.is_none() {
+            if credential.refresh.is_none() || credential.is_template() {
                 continue;
             }
             let verdict = credential.verdict(now);
+            if let Some(connector) = credential.connector() {
+                *connections
+                    .entry((connector, verdict.as_str()))
+                    .or_default() += 1;
+                continue;
+            }
             if let Some((_, gauge)) = verdicts.iter().find(|(known, _)| *known == verdict) {
                 gauge.inc();
             }
@@ -169,6 +178,18 @@ impl Snapshot {
                 let first = providers.entry(credential.id.provider).or_insert((end, 0));
                 first.0 = first.0.min(end);
                 first.1 += u32::from(is_late(credential, now));
+            }
+        }
+        for ((id, verdict), number) in connections.into_iter().take(PROVIDERS_MAX) {
+            if let Some(connector) = state.providers.get(&id) {
+                let labels = [
+                    connector.workspace.as_str(),
+                    connector.name.as_str(),
+                    verdict,
+                ];
+                self.connections
+                    .with_label_values(&labels)
+                    .set(count(number));
             }
         }
         let mut by_expiry: Vec<_> = providers.into_iter().collect();

@@ -10,7 +10,7 @@ use evermint_console::OpenId;
 use evermint_core::cluster_ca::PinnedJoinToken;
 use evermint_core::secret::DataKeyId;
 use evermint_gateway::{
-    AdminToken, Bounds, ClientCertificates, LocalApi, Oidc, ReadLimits, TlsFiles,
+    AdminToken, Bounds, ClientCertificates, LocalApi, LoginConfig, Oidc, ReadLimits, TlsFiles,
 };
 use evermint_minter::KubernetesApi;
 use evermint_process::exit::{advised, usage};
@@ -182,6 +182,10 @@ pub(crate) fn gateway(
         }),
         tls,
         balancers: settings.api_balancers.clone(),
+        login: LoginConfig {
+            public_url: settings.login_public_url.clone(),
+            return_to: settings.login_return_to.clone(),
+        },
         local,
     }
 }
@@ -195,6 +199,7 @@ fn bounds(settings: &Settings) -> Bounds {
         providers: settings.limit_credentials.div_ceil(5),
         credentials: settings.limit_credentials,
         sandboxes: settings.limit_credentials,
+        users: settings.limit_users,
         ..Bounds::default()
     }
 }
