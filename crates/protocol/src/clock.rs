@@ -117,6 +117,46 @@ impl ClockCorrection {
     }
 }
 
+/// The wall clock of another machine, from the readings in its messages.
+///
+/// A message that was delayed makes the clock look behind, and never ahead. So the latest of the recent readings counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerWall {
+    /// The latest readings of the current and of the previous window, each with its arrival.
+    latest: [(UnixMs, MonoMs); 2],
+    window_since: MonoMs,
+}
+
+impl PeerWall {
+    /// A reading counts until readings have arrived in two later windows of this length.
+    const WINDOW: Duration = Duration::from_secs(1);
+
+    /// The first reading, which arrived `at`.
+    pub fn new(wall: UnixMs, at: MonoMs) -> Self {
+        Self {
+            latest: [(wall, at); 2],
+            window_since: at,
+        }
+    }
+
+    /// Takes a reading that arrived `at`. One from before the current window is ignored.
+    pub fn heard(&mut self, wall: UnixMs, at: MonoMs) {
+        let (known, known_at) = self.latest[0];
+        if at.since(self.window_since) >= Self::WINDOW {
+            self.latest = [(wall, at), self.latest[0]];
+            self.window_since = at;
+        } else if at >= known_at && wall >= known + at.since(known_at) {
+            self.latest[0] = (wall, at);
+        }
+    }
+
+    /// What the clock shows `now`.
+    pub fn read(&self, now: MonoMs) -> UnixMs {
+        let [current, previous] = self.latest.map(|(wall, at)| wall + now.since(at));
+        current.max(previous)
+    }
+}
+
 /// The time according to the wall clocks of a majority of `voters`; `None` while fewer than a majority
 /// are known.
 ///
@@ -195,6 +235,29 @@ mod tests {
                 assert!(time == UnixMs(70) || unknown, "{all:?}: {time:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_delayed_message_does_not_make_a_wall_clock_look_behind() {
+        const START: u64 = 1_000_000;
+        for delayed in (100..5_000).step_by(100) {
+            let mut wall = PeerWall::new(UnixMs(START), MonoMs(0));
+            for now in (100..5_000).step_by(100) {
+                let delay = if now == delayed { 1_400 } else { 0 };
+                wall.heard(UnixMs(START + now - delay), MonoMs(now));
+                assert_eq!(wall.read(MonoMs(now + 5)), UnixMs(START + now + 5));
+            }
+        }
+    }
+
+    #[test]
+    fn a_wall_clock_that_is_set_back_is_believed_after_two_seconds() {
+        let mut wall = PeerWall::new(UnixMs(9_000_000), MonoMs(0));
+        for now in (100..=2_000).step_by(100) {
+            assert!(wall.read(MonoMs(now)) > UnixMs(9_000_000));
+            wall.heard(UnixMs(1_000 + now), MonoMs(now));
+        }
+        assert_eq!(wall.read(MonoMs(2_000)), UnixMs(3_000));
     }
 
     #[test]

@@ -62,6 +62,13 @@ struct Pending {
 }
 
 impl Consensus {
+    /// Whether the log has registrations of replicas that `state` does not show.
+    pub(crate) fn has_joins_after(&self, state: &State) -> bool {
+        let mut pending = self.pending.iter().map(|p| &p.entry.proposal.command);
+        self.state().meta.next_replica != state.meta.next_replica
+            || pending.any(|command| matches!(command, Command::RegisterReplica(_)))
+    }
+
     /// The newest state.
     pub(crate) fn state(&self) -> &State {
         self.history.last().expect("the empty state comes first")
@@ -396,6 +403,13 @@ impl World {
         self.consensus.election_timeout = self.rng.range(ELECTION.0, ELECTION.1);
         let term = self.consensus.term;
         self.note(|| format!("replica {slot} leads term {term}"));
+        // Each vote has the wall clock time of its voter.
+        for (voter, has_voted) in self.stored_by(slot).into_iter().enumerate() {
+            if has_voted && voter != slot && self.is_voter(voter) {
+                let wall = self.replicas[voter].hardware.read(self.now).wall;
+                self.replicas[slot].hear_wall(voter, wall, self.now);
+            }
+        }
 
         // The new leader may commit entries that it received, in order. Their proposers get no response.
         let pending = std::mem::take(&mut self.consensus.pending);

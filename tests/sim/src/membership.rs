@@ -190,7 +190,9 @@ impl World {
             Some(Mutant::RaiseLevelEarly) => versions.flatten().max().filter(|v| *v > 1),
             _ => next_feature_level(state.meta.feature_level, versions),
         };
-        if let Some(level) = level.filter(|level| *level > state.meta.feature_level) {
+        if let Some(level) = level.filter(|level| *level > state.meta.feature_level)
+            && !self.consensus.has_joins_after(&state)
+        {
             self.command(
                 slot,
                 Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),

@@ -104,6 +104,7 @@ impl World {
                         from: slot,
                         incarnation: replica.incarnation,
                         as_of: self.freshness_time(slot),
+                        wall: replica.hardware.read(self.now).wall,
                         applied: replica.state.meta.position,
                     };
                     self.send(slot, leader, receipt);
@@ -113,8 +114,10 @@ impl World {
                 from,
                 incarnation,
                 as_of,
+                wall,
                 applied,
             } => {
+                self.replicas[slot].hear_wall(from, wall, self.now);
                 let boot = self.replicas[slot].hardware.read(self.now).boot;
                 self.heard(slot, from).receipt = boot;
                 self.confirm(slot, from, incarnation, as_of, applied);
@@ -134,7 +137,7 @@ impl World {
                 let heard = self.heard(slot, from);
                 (heard.heartbeat, heard.impairment) = (boot, impairment);
                 let is_fit = self.may_own_shards(slot, from);
-                self.replicas[slot].walls.insert(from, (wall, boot));
+                self.replicas[slot].hear_wall(from, wall, self.now);
                 let mono = self.leader_time(slot);
                 let replica = &mut self.replicas[slot];
                 if let Some(me) = me
@@ -164,8 +167,9 @@ impl World {
                 }
                 let push = replica.clock.synchronize(clock, boot);
                 if replica.leading.is_none() {
-                    let received = walls.into_iter().map(|(from, wall)| (from, (wall, boot)));
-                    replica.walls = received.collect();
+                    for (from, wall) in walls {
+                        replica.hear_wall(from, wall, self.now);
+                    }
                 }
                 replica.settled = replica.settled.max(settled);
                 replica.freshness.confirmed(position, as_of, boot);

@@ -9,7 +9,7 @@ use evermint_core::record::Key;
 use evermint_core::revocation::RevocationId;
 use evermint_core::state::State;
 use evermint_core::time::{Clocks, MonoMs, UnixMs, millis};
-use evermint_protocol::clock::{ClockCorrection, ClusterClock, majority};
+use evermint_protocol::clock::{ClockCorrection, ClusterClock, PeerWall, majority};
 use evermint_protocol::journal::JournalEntry;
 use evermint_protocol::leader::Leader;
 use evermint_protocol::leases::Leases;
@@ -66,8 +66,8 @@ pub(crate) struct Replica {
     pub(crate) applied: usize,
     pub(crate) clock: ClusterClock,
     pub(crate) correction: ClockCorrection,
-    /// Received wall clock times of other machines, each with its time of arrival by the boot clock.
-    pub(crate) walls: BTreeMap<Slot, (UnixMs, MonoMs)>,
+    /// The wall clocks of other machines.
+    pub(crate) walls: BTreeMap<Slot, PeerWall>,
     pub(crate) freshness: Freshness,
     /// The newest position that a leader has reported as settled.
     pub(crate) settled: Position,
@@ -154,7 +154,14 @@ impl Replica {
     pub(crate) fn walls(&self, now: Time) -> impl Iterator<Item = (Slot, UnixMs)> {
         let boot = self.hardware.read(now).boot;
         let received = self.walls.iter();
-        received.map(move |(from, (wall, at))| (*from, *wall + boot.since(*at)))
+        received.map(move |(from, wall)| (*from, wall.read(boot)))
+    }
+
+    /// Takes the wall clock time in a message of another machine.
+    pub(crate) fn hear_wall(&mut self, from: Slot, wall: UnixMs, now: Time) {
+        let boot = self.hardware.read(now).boot;
+        let known = self.walls.entry(from).or_insert(PeerWall::new(wall, boot));
+        known.heard(wall, boot);
     }
 }
 

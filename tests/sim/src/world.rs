@@ -129,6 +129,7 @@ pub(crate) enum Message {
         from: Slot,
         incarnation: u64,
         as_of: MonoMs,
+        wall: UnixMs,
         applied: Position,
     },
     Heartbeat {

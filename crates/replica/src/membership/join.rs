@@ -230,7 +230,7 @@ pub(crate) async fn bootstrap_if_first(
         match propose::propose(local, command).await?.outcome {
             Ok(Done::Replica(FIRST_REPLICA)) => {
                 tracing::info!("started a new cluster");
-                upgrade::raise(local, FEATURE_LEVEL).await;
+                upgrade::begin(local, FEATURE_LEVEL).await;
             }
             Err(Refusal::AlreadyBootstrapped) => {}
             Ok(other) => return Err(Error::Stopped(format!("bootstrap answered {other:?}"))),

@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, RaiseFeatureLevel};
+use evermint_core::command::{Command, Proposal, RaiseFeatureLevel};
+use evermint_core::id::RequestId;
+use evermint_core::state::State;
 use evermint_protocol::membership::next_feature_level;
+use uuid::Uuid;
 
 use crate::local::Local;
 use crate::raft::propose;
@@ -16,20 +19,42 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(local: Arc<Local>) {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
-        if !local.leads() {
-            continue;
-        }
-        let state = local.views.state();
-        let levels = local.peer_status.each(|report| report.feature_level);
-        let known = state.replicas.keys().map(|id| levels.get(id).copied());
-        if let Some(level) = next_feature_level(state.meta.feature_level, known) {
-            raise(&local, level).await;
+        if local.leads()
+            && next_level(&local, &local.views.state()).is_some()
+            && let Ok(Err(error)) = tokio::time::timeout(local.timing.propose, raise(&local)).await
+        {
+            tracing::info!(error, "cannot raise the feature level yet");
         }
     }
 }
 
-/// Proposes a level that every replica knows. After a failure, [`run`] tries again.
-pub(crate) async fn raise(local: &Local, level: u32) {
+fn next_level(local: &Local, state: &State) -> Option<u32> {
+    let levels = local.peer_status.each(|report| report.feature_level);
+    let known = state.replicas.keys().map(|id| levels.get(id).copied());
+    next_feature_level(state.meta.feature_level, known)
+}
+
+/// A replica that does not know the level stops at the entry, even if `apply` refuses it. So the entry is written only
+/// if the log has no other replicas than those whose versions were seen.
+async fn raise(local: &Local) -> Result<(), String> {
+    local.confirmed_position().await?;
+    let state = local.views.state();
+    let Some(level) = next_level(local, &state) else {
+        return Ok(());
+    };
+    let proposal = Proposal {
+        request: RequestId(Uuid::new_v4().as_u128()),
+        by: None,
+        command: Command::RaiseFeatureLevel(RaiseFeatureLevel { level }),
+    };
+    let raised = local.batcher.submit_unless_joined(proposal, &state).await;
+    raised.map_err(|e| e.to_string())?;
+    tracing::info!(level, "raised the feature level of the cluster");
+    Ok(())
+}
+
+/// Gives a cluster that has just been started the level of its first replica. After a failure, [`run`] tries again.
+pub(crate) async fn begin(local: &Local, level: u32) {
     let command = Command::RaiseFeatureLevel(RaiseFeatureLevel { level });
     match propose::propose(local, command).await {
         Ok(_) => tracing::info!(level, "raised the feature level of the cluster"),

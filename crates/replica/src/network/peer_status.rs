@@ -11,6 +11,7 @@ use std::time::Duration;
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_proto::replica::v1 as wire;
+use evermint_protocol::clock::PeerWall;
 use evermint_protocol::progress::Impairment;
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 
@@ -34,8 +35,7 @@ pub(crate) struct PeerStatus {
 #[derive(Clone, Debug, Default)]
 struct Sender {
     address: Option<ReportedAddress>,
-    /// Its wall clock reading, and the time of the message since boot.
-    wall: Option<(UnixMs, MonoMs)>,
+    wall: Option<PeerWall>,
 }
 
 /// The address that a replica reported.
@@ -154,11 +154,15 @@ impl PeerStatus {
 
     /// Stores the current wall clock reading of an authenticated member.
     pub(crate) fn set_wall(&self, replica: ReplicaId, wall_ms: u64) {
-        if wall_ms == 0 {
-            return;
+        self.heard_wall(replica, UnixMs(wall_ms), self.clock.boot());
+    }
+
+    fn heard_wall(&self, replica: ReplicaId, wall: UnixMs, at: MonoMs) {
+        if wall.0 != 0 {
+            let mut senders = lock(&self.senders);
+            let known = &mut senders.entry(replica).or_default().wall;
+            known.get_or_insert(PeerWall::new(wall, at)).heard(wall, at);
         }
-        let now = self.clock.boot();
-        lock(&self.senders).entry(replica).or_default().wall = Some((UnixMs(wall_ms), now));
     }
 
     /// The newest known address of a replica.
@@ -179,13 +183,9 @@ impl PeerStatus {
         known.map(|known| known.peer_address.clone())
     }
 
-    /// The wall clock of another replica `now`, by its newest message or report.
+    /// The wall clock of another replica `now`, by its messages and reports.
     pub(crate) fn wall(&self, replica: ReplicaId, now: MonoMs) -> Option<UnixMs> {
-        let message = lock(&self.senders).get(&replica).and_then(|s| s.wall);
-        let report = lock(&self.reports).get(&replica).map(|r| (r.wall, r.at));
-        let known = message.into_iter().chain(report);
-        let (wall, at) = known.max_by_key(|(_, at)| *at)?;
-        Some(wall + now.since(at))
+        Some(lock(&self.senders).get(&replica)?.wall?.read(now))
     }
 
     /// Stores the report of a replica.
@@ -210,9 +210,11 @@ impl PeerStatus {
                 feature_level: report.feature_level,
                 backups: BackupStatus::from_wire(report.backups),
             };
+            self.heard_wall(id, report.wall, report.at);
             Some((id, report))
         });
-        *lock(&self.reports) = reports.collect();
+        let reports = reports.collect();
+        *lock(&self.reports) = reports;
     }
 
     /// All reports, for the other replicas.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use evermint_core::command::{Answer, Batch, Command, Proposal};
 use evermint_core::encoding::encoded_len;
+use evermint_core::state::State;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::errors::ClientWriteError;
@@ -32,7 +33,7 @@ pub(crate) const PROPOSAL_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const WAITING_MAX: usize = 4_096;
 
 /// Maximum number of unfinished entries: while one is synced, the next one fills.
-const IN_FLIGHT_MAX: usize = 2;
+const IN_FLIGHT_MAX: u32 = 2;
 
 /// Minimum time between two small entries with mint commands only. An entry costs far more CPU time than a command in
 /// it, and a token is replaced long before it expires.
@@ -58,6 +59,8 @@ pub(crate) enum SubmitError {
 struct Waiting {
     proposal: Proposal,
     bytes: usize,
+    /// If given, the proposal is written only while this is the id of the next replica, at the end of the log.
+    next_replica: Option<u64>,
     answer: oneshot::Sender<Result<Answer, SubmitError>>,
 }
 
@@ -84,6 +87,24 @@ impl Batcher {
 
     /// Writes a proposal into the log if this replica is the leader, and waits for its outcome.
     pub(crate) async fn submit(&self, proposal: Proposal) -> Result<Answer, SubmitError> {
+        self.enqueue(proposal, None).await
+    }
+
+    /// Like [`submit`](Self::submit), unless a replica has joined since `state`, or is joining. The state has to
+    /// contain the entries of earlier leaders.
+    pub(crate) async fn submit_unless_joined(
+        &self,
+        proposal: Proposal,
+        state: &State,
+    ) -> Result<Answer, SubmitError> {
+        self.enqueue(proposal, Some(state.meta.next_replica)).await
+    }
+
+    async fn enqueue(
+        &self,
+        proposal: Proposal,
+        next_replica: Option<u64>,
+    ) -> Result<Answer, SubmitError> {
         let bytes = encoded_len(&proposal);
         if bytes > PROPOSAL_BYTES_MAX {
             let problem = format!("{bytes} bytes in one command; at most {PROPOSAL_BYTES_MAX} fit");
@@ -93,6 +114,7 @@ impl Batcher {
         let waiting = Waiting {
             proposal,
             bytes,
+            next_replica,
             answer,
         };
         if self.queue.send(waiting).await.is_err() {
@@ -109,7 +131,7 @@ async fn gather(
     stamper: Stamper,
     is_closed: Arc<AtomicBool>,
 ) {
-    let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX as usize));
     let mut held: Option<Waiting> = None;
     let mut linger_until = Instant::now();
     while let Ok(slot) = slots.clone().acquire_owned().await {
@@ -133,6 +155,11 @@ async fn gather(
             batch.push(next);
         }
         linger_until = Instant::now() + LINGER;
+        if batch.iter().any(|waiting| waiting.next_replica.is_some()) {
+            // With all slots free, the state shows every earlier entry.
+            drop(slots.acquire_many(IN_FLIGHT_MAX - 1).await);
+            refuse_after_joins(&mut batch, stamper.views.state().meta.next_replica);
+        }
         // A caller that has stopped waiting may have asked another replica.
         batch.retain(|waiting| !waiting.answer.is_closed());
         if batch.is_empty() {
@@ -157,6 +184,22 @@ async fn gather(
             drop(slot);
         });
     }
+}
+
+/// Takes the proposals out of `batch` that were made for other replicas than the log has.
+fn refuse_after_joins(batch: &mut Vec<Waiting>, next_replica: u64) {
+    let is_joining = batch.iter().any(|waiting| {
+        matches!(
+            waiting.proposal.command,
+            Command::RegisterReplica(_) | Command::AdmitReplica(_)
+        )
+    });
+    let is_outdated = |waiting: &mut Waiting| {
+        (waiting.next_replica).is_some_and(|expected| is_joining || expected != next_replica)
+    };
+    let outdated = batch.extract_if(.., is_outdated).map(|w| w.answer);
+    let problem = "a replica has just joined".to_owned();
+    answer_all(outdated.collect(), &SubmitError::NotTaken(problem));
 }
 
 /// The next proposal for `batch`. Only a small batch of mint commands waits for one.
@@ -234,8 +277,8 @@ fn answer_all(answers: Answers, rejection: &SubmitError) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use evermint_core::command::{CommitMint, RaiseFeatureLevel};
-    use evermint_core::id::{CredentialId, ProviderId, RequestId, TicketId};
+    use evermint_core::command::{CommitMint, RaiseFeatureLevel, RegisterReplica};
+    use evermint_core::id::{CredentialId, InstallationId, ProviderId, RequestId, TicketId};
     use evermint_core::mint::SealedMint;
     use futures::FutureExt as _;
 
@@ -249,6 +292,7 @@ mod tests {
                 command,
             },
             bytes: 0,
+            next_replica: None,
             answer: oneshot::channel().0,
         }
     }
@@ -270,6 +314,28 @@ mod tests {
                 settings: Default::default(),
             },
         }))
+    }
+
+    #[test]
+    fn the_level_is_not_raised_behind_a_replica_whose_version_is_unknown() {
+        let raise = || Waiting {
+            next_replica: Some(4),
+            ..waiting(Command::RaiseFeatureLevel(RaiseFeatureLevel { level: 3 }))
+        };
+        let join = waiting(Command::RegisterReplica(RegisterReplica {
+            installation: InstallationId(4),
+            peer_address: String::new(),
+            api_address: String::new(),
+        }));
+        let written = |mut batch, next_replica| {
+            refuse_after_joins(&mut batch, next_replica);
+            let names = batch.iter().map(|w| w.proposal.command.name());
+            names.collect::<Vec<_>>().join(" ")
+        };
+        let both = written(vec![mint(), raise()], 4);
+        assert_eq!(both, "commit-mint raise-feature-level");
+        assert_eq!(written(vec![mint(), raise()], 5), "commit-mint");
+        assert_eq!(written(vec![join, raise()], 4), "register-replica");
     }
 
     #[tokio::test]
