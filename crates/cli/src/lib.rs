@@ -21,3 +21,4 @@ pub mod profile;
 pub mod provider;
 pub mod refresh;
 pub mod sandbox;
+pub mod webhook;

@@ -82,6 +82,9 @@ enum TopCommand {
     Credential(Box<helpers::CredentialCommand>),
     /// Print the configuration with which another system gets its tokens from Evermint.
     Integrate(integrate::IntegrateArgs),
+    /// Send signed events when a credential connects, fails, ends or is deleted.
+    #[command(subcommand, after_help = evermint_cli::webhook::EXAMPLES)]
+    Webhook(evermint_cli::webhook::WebhookCommand),
     /// Show the cluster, change its members and settings, back it up.
     #[command(subcommand)]
     Cluster(cluster::ClusterCommand),
@@ -201,6 +204,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         TopCommand::Credential(command) => return Box::pin(command.run(&client)).await,
         TopCommand::Integrate(args) => args.run(&client).await?,
         TopCommand::Cluster(command) => Box::pin(command.run(&client)).await?,
+        TopCommand::Webhook(command) => command.run(&context()?).await?,
         TopCommand::Keys(command) => command.run(&context()?).await?,
         TopCommand::Explain(args) => args.run(&context()?).await?,
         TopCommand::Doctor(args) => return Box::pin(args.run(&context()?)).await,

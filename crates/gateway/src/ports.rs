@@ -120,6 +120,14 @@ pub trait Web: Send + Sync + 'static {
     /// The problem, for the log.
     async fn get(&self, url: &str) -> Result<Vec<u8>, String>;
 
+    /// Checks that the events of a webhook may be sent to `url`.
+    ///
+    /// # Errors
+    /// What is wrong with the URL, without repeating it.
+    fn check_receiver(&self, _url: &str) -> Result<(), String> {
+        Ok(())
+    }
+
     /// Returns the key set of `issuer` from the API server, if it is the Kubernetes cluster in which the replica runs.
     async fn cluster_keys(&self, _issuer: &str) -> Option<Result<Vec<u8>, String>> {
         None

@@ -22,6 +22,7 @@ use evermint_proto::v1::refreshes_server::RefreshesServer;
 use evermint_proto::v1::resources_server::ResourcesServer;
 use evermint_proto::v1::sandbox_tokens_server::SandboxTokensServer;
 use evermint_proto::v1::sandboxes_server::SandboxesServer;
+use evermint_proto::v1::webhooks_server::WebhooksServer;
 use evermint_tls::{ClientAuth, ConnectionLimiter, Files, ParsedFiles, ServerConfigs};
 use futures::future::BoxFuture;
 use tokio::net::TcpListener;
@@ -245,6 +246,7 @@ fn routes(
         .add_service(limited!(ClientsServer))
         .add_service(limited!(ResourcesServer))
         .add_service(limited!(ClusterServer))
+        .add_service(limited!(WebhooksServer))
         .add_service(limited!(KeysServer))
         .add_service(limited!(AuditServer))
         .add_service(health)

@@ -35,6 +35,7 @@ pub use http::form::EncodedForm;
 pub use http::kubernetes::KubernetesApi;
 pub use http::transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};
 pub use http::web::WebClient;
+pub use http::webhook::{NotDelivered, WebhookClient, WebhookMessage};
 pub use login::browser::BrowserLogin;
 pub use login::device::{DeviceLogin, LoginGrant};
 pub use login::discovery::Discovered;

@@ -1,7 +1,9 @@
 //! Binds a sealed value to its place in the state.
 
 use derive_more::Display;
-use evermint_core::id::{CredentialId, CredentialKey, InstallationId, SigningKeyId, TicketId};
+use evermint_core::id::{
+    CredentialId, CredentialKey, InstallationId, SigningKeyId, TicketId, WebhookId,
+};
 use evermint_core::keys::Place;
 
 /// The place for which a value is sealed. It cannot be opened for another place, so write access to
@@ -35,6 +37,12 @@ pub enum Context<'a> {
     SigningKey {
         /// The key's id.
         id: SigningKeyId,
+    },
+    /// The key that signs the events of a webhook.
+    #[display("the key of webhook {id}")]
+    Webhook {
+        /// The webhook's id.
+        id: WebhookId,
     },
     /// The private key of the cluster CA.
     #[display("the key of the certificate authority")]
@@ -95,6 +103,7 @@ impl<'a> Context<'a> {
             ]),
             Self::Journal { ticket } => encode(&[b"journal", &ticket.0.to_be_bytes()]),
             Self::SigningKey { id } => encode(&[b"signing-key", &id.0.to_be_bytes()]),
+            Self::Webhook { id } => encode(&[b"webhook", &id.0.to_be_bytes()]),
             Self::ClusterCa => encode(&[b"authority"]),
             Self::JoinIdentity { installation } => {
                 encode(&[b"newcomer", &installation.0.to_be_bytes()])
@@ -112,6 +121,7 @@ impl<'a> From<&'a Place> for Context<'a> {
             | Place::TrialMaterial { credential, name }
             | Place::UndoMaterial { credential, name } => Self::material(credential, name),
             Place::SigningKey(id) => Self::signing_key(*id),
+            Place::WebhookKey(id) | Place::FormerWebhookKey(id) => Self::Webhook { id: *id },
             Place::ClusterCa | Place::NextClusterCa => Self::ClusterCa,
             // Revoked values were moved without resealing.
             Place::RevokedMaterial { revocation, name } => {
@@ -158,6 +168,7 @@ mod tests {
             Context::journal(TicketId(1)),
             Context::journal(TicketId(2)),
             Context::signing_key(SigningKeyId(1)),
+            Context::Webhook { id: WebhookId(1) },
             Context::ClusterCa,
             Context::JoinIdentity {
                 installation: InstallationId(1),

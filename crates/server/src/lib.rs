@@ -7,4 +7,5 @@ pub mod probes;
 pub mod serve;
 pub mod settings;
 mod telemetry;
+mod webhooks;
 pub mod wire;

@@ -20,6 +20,7 @@ mod provider;
 mod refresh;
 mod route;
 mod sandbox;
+mod webhook;
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -159,6 +160,8 @@ fn is_idempotent(command: &Command) -> bool {
             | Command::RegisterReplica(_)
             | Command::AdmitReplica(_)
             | Command::Reseal(_)
+            | Command::SettleDeliveries(_)
+            | Command::AnnounceEnds(_)
             | Command::SettleIdempotencyKey(_)
             | Command::RaiseFeatureLevel(_)
             | Command::CorrectClock(_)
@@ -244,6 +247,11 @@ impl Tx<'_> {
             Command::RecordClientReads(c) => self.record_client_reads(c),
             Command::ClaimIdempotencyKey(c) => self.claim_idempotency_key(c),
             Command::SettleIdempotencyKey(c) => self.settle_idempotency_key(c),
+            Command::CreateWebhook(c) => self.create_webhook(c),
+            Command::UpdateWebhook(c) => self.update_webhook(c),
+            Command::DeleteWebhook(c) => self.delete_webhook(c),
+            Command::SettleDeliveries(c) => self.settle_deliveries(c),
+            Command::AnnounceEnds(c) => self.announce_ends(c),
             Command::CorrectClock(c) => self.correct_clock(c),
             Command::ChooseVoters(c) => self.choose_voters(c),
             Command::ReplaceClusterCa(c) => self.replace_cluster_ca(c),
@@ -292,6 +300,7 @@ impl Tx<'_> {
         let credential = Arc::new(credential);
         let was = self.state.credentials.insert(id, Arc::clone(&credential));
         self.state.spent.update(was.as_deref(), Some(&credential));
+        self.tell_webhooks(was.as_deref(), Some(&credential));
         self.tell_family(was.as_deref(), &credential);
     }
 
@@ -300,6 +309,7 @@ impl Tx<'_> {
         self.state.tickets.remove(id);
         let was = self.state.credentials.remove(id);
         self.state.spent.update(was.as_deref(), None);
+        self.tell_webhooks(was.as_deref(), None);
     }
 
     /// Records that this command removes secrets, so the logs must be purged up to here.

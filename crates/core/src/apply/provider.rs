@@ -61,12 +61,12 @@ impl Tx<'_> {
         };
         // A refresh may be refused: then nothing of the provider may stay.
         let before = (self.state.clone(), self.touched.clone());
+        self.put_provider(provider.clone());
         for (key, value) in credentials {
             let blank = self.blank_credential(&provider, key);
             let credential = self.with_static_value(blank, value);
             self.put_credential(credential);
         }
-        self.put_provider(provider);
         self.audit_change(audited, format_args!("{workspace}/{name}"));
         for (key, refresh) in refreshes {
             let credential = CredentialId {

@@ -8,6 +8,7 @@ mod connector;
 mod managed;
 pub(crate) mod outcome;
 mod payload;
+mod webhook;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub use managed::*;
 pub use outcome::*;
 pub use payload::*;
 use serde::{Deserialize, Serialize};
+pub use webhook::*;
 
 use crate::audit::Origin;
 use crate::client::IdentityRule;
@@ -139,6 +141,13 @@ pub enum Command {
     DeleteClient(DeleteClient),
     RecordTokenRead(RecordTokenRead),
 
+    // Webhooks.
+    CreateWebhook(CreateWebhook),
+    UpdateWebhook(UpdateWebhook),
+    DeleteWebhook(DeleteWebhook),
+    SettleDeliveries(SettleDeliveries),
+    AnnounceEnds(AnnounceEnds),
+
     // Time.
     CorrectClock(CorrectClock),
 
@@ -215,6 +224,8 @@ impl Command {
             }
             Self::ImportProfiles(c) if c.profiles.iter().any(|p| p.can_narrow()) => LEVEL_3,
             Self::UpdateProfile(c) if c.profile.can_narrow() => LEVEL_3,
+            Self::CreateWebhook(_) | Self::UpdateWebhook(_) | Self::DeleteWebhook(_) => LEVEL_3,
+            Self::SettleDeliveries(_) | Self::AnnounceEnds(_) => LEVEL_3,
             Self::SetRoute(c) if c.limit_models => LEVEL_3,
             Self::ReplaceGrant(_) | Self::AmendRefresh(_) | Self::DrainReplica(_) => LEVEL_3,
             Self::ImportProfiles(c) if c.profiles.iter().any(|p| p.has_issuer_behavior()) => {

@@ -244,6 +244,7 @@ pub enum Kind {
     Connector,
     Connection,
     Login,
+    Webhook,
 }
 
 /// The outcome of a proposal and its position in the log.

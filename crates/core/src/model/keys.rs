@@ -10,11 +10,12 @@ use serde::{Deserialize, Serialize};
 use crate::change::{Changes, Trial, Undo};
 use crate::cluster_ca::{CaStep, ClusterCa};
 use crate::credential::{Credential, Refresh, Value};
-use crate::id::{CredentialId, CredentialKey, SigningKeyId};
+use crate::id::{CredentialId, CredentialKey, SigningKeyId, WebhookId};
 use crate::revocation::{Ended, Revocation, RevocationId, Stage, Work};
 use crate::secret::{DataKeyId, SealId, Sealed, WrappedKey};
 use crate::signing::SigningKey;
 use crate::state::State;
+use crate::webhook::Webhook;
 
 /// Maximum number of data keys: one per month for eighty years.
 pub const DATA_KEYS_MAX: usize = 1000;
@@ -41,6 +42,10 @@ pub enum Place {
     },
     /// The private part of a signing key.
     SigningKey(SigningKeyId),
+    /// The key of a webhook.
+    WebhookKey(WebhookId),
+    /// The key that it had before.
+    FormerWebhookKey(WebhookId),
     /// The private key of the cluster CA.
     #[serde(rename = "Authority")]
     ClusterCa,
@@ -113,6 +118,7 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     let State {
         credentials,
         signing_keys,
+        webhooks,
         cluster_ca,
         revocations,
         meta: _,
@@ -147,6 +153,7 @@ pub fn sealed(state: &State) -> impl Iterator<Item = (Place, &Sealed)> {
     let revocations = revocations.values().flat_map(|r| of_revocation(r));
     credentials
         .chain(signing)
+        .chain(webhooks.all.values().flat_map(|w| of_webhook(w)))
         .chain(cluster_ca)
         .chain(revocations)
 }
@@ -248,6 +255,24 @@ fn of_changes<'a>(
         (Place::UndoMaterial { credential, name }, sealed)
     });
     tried.chain(former)
+}
+
+fn of_webhook(webhook: &Webhook) -> impl Iterator<Item = (Place, &Sealed)> {
+    let Webhook {
+        id,
+        key,
+        former_key,
+        workspace: _,
+        name: _,
+        url: _,
+        types: _,
+        created_at: _,
+        announced_at: _,
+        deliveries: _,
+    } = webhook;
+    let former = former_key.iter();
+    let former = former.map(|(key, _)| (Place::FormerWebhookKey(*id), key));
+    std::iter::once((Place::WebhookKey(*id), key)).chain(former)
 }
 
 fn of_signing_key(key: &SigningKey) -> (Place, &Sealed) {

@@ -15,3 +15,4 @@ pub mod revocation;
 pub mod settings;
 pub mod signing;
 pub mod state;
+pub mod webhook;

@@ -36,6 +36,7 @@ use crate::signing::SigningKey;
 use crate::spent::SpentIndex;
 use crate::tickets::CurrentTickets;
 use crate::time::UnixMs;
+use crate::webhook::Webhooks;
 use crate::{encoding, version};
 
 /// Number of stored answers, which prevent a repeated proposal from being applied twice. A proposal that is older
@@ -71,6 +72,8 @@ pub struct State {
     pub signing_keys: OrdMap<SigningKeyId, Arc<SigningKey>>,
     /// Imported profiles. Built-in ones are not part of the state.
     pub profiles: OrdMap<(Scope, ProfileId), Arc<CustomProfile>>,
+    /// Webhooks and their waiting events.
+    pub webhooks: Webhooks,
     /// The cluster CA, if there is one.
     pub cluster_ca: Option<Arc<ClusterCa>>,
     /// Join tokens for new replicas.
@@ -407,6 +410,8 @@ impl State {
             Key::Answer(id) => encoded(&self.answers, id),
             Key::SigningKey(id) => encoded(&self.signing_keys, id),
             Key::Profile(scope, id) => encoded(&self.profiles, &(scope.clone(), id.clone())),
+            Key::Webhook(id) => encoded(&self.webhooks.all, id),
+            Key::WebhookEvent(id, n) => encoded(&self.webhooks.events, &(*id, *n)),
             Key::ClusterCa => self.cluster_ca.as_deref().map(encoding::encode),
             Key::JoinToken(id) => encoded(&self.join_tokens, id),
             Key::Revocation(id) => encoded(&self.revocations, id),
@@ -419,6 +424,7 @@ impl State {
     /// The keys of all records in order.
     pub fn keys(&self) -> impl Iterator<Item = Key> + '_ {
         let (routes, profiles) = (self.routes.keys().cloned(), self.profiles.keys().cloned());
+        let events = self.webhooks.events.keys();
         std::iter::once(Key::Meta)
             .chain(self.data_keys.keys().map(|id| Key::DataKey(*id)))
             .chain(self.replicas.keys().map(|id| Key::Replica(*id)))
@@ -438,6 +444,8 @@ impl State {
             .chain(self.clients.keys().map(|id| Key::Client(*id)))
             .chain(self.idempotency.uses.keys().map(|id| Key::Idempotency(*id)))
             .chain(self.logins.keys().map(|id| Key::Login(*id)))
+            .chain(self.webhooks.all.keys().map(|id| Key::Webhook(*id)))
+            .chain(events.map(|(id, n)| Key::WebhookEvent(*id, *n)))
     }
 
     /// All records in the order of their keys, as in a snapshot.
@@ -499,6 +507,10 @@ impl State {
             Key::Profile(scope, id) => {
                 let id = (scope.clone(), id.clone());
                 put(&mut self.profiles, id, read(key, bytes)?);
+            }
+            Key::Webhook(id) => put(&mut self.webhooks.all, *id, read(key, bytes)?),
+            Key::WebhookEvent(id, n) => {
+                put(&mut self.webhooks.events, (*id, *n), read(key, bytes)?);
             }
             Key::ClusterCa => self.cluster_ca = Some(Arc::new(read(key, bytes)?)),
             Key::JoinToken(id) => put(&mut self.join_tokens, *id, read(key, bytes)?),

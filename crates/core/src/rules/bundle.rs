@@ -231,6 +231,8 @@ impl Affected {
                 | Key::Answer(_)
                 | Key::SigningKey(_)
                 | Key::ClusterCa
+                | Key::Webhook(_)
+                | Key::WebhookEvent(..)
                 | Key::JoinToken(_)
                 | Key::Revocation(_)
                 | Key::Client(_)

@@ -49,6 +49,8 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::ExpireTicket(_)
         | Command::RewrapDataKeys(_)
         | Command::Reseal(_)
+        | Command::SettleDeliveries(_)
+        | Command::AnnounceEnds(_)
         | Command::RaiseFeatureLevel(_)
         | Command::CorrectClock(_)
         | Command::AdvanceClusterCa(_) => AllowedSender::Leader,
@@ -126,6 +128,9 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::DeleteClient(_)
         | Command::RecordTokenRead(_)
         | Command::UseAssertion(_)
+        | Command::CreateWebhook(_)
+        | Command::UpdateWebhook(_)
+        | Command::DeleteWebhook(_)
         | Command::AddDataKey(_)
         | Command::ReplaceClusterCa(_)
         | Command::RecordRenewal(_) => AllowedSender::ForCaller,

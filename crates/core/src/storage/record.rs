@@ -9,7 +9,7 @@ use crate::cluster_ca::JoinTokenId;
 use crate::connector::login::LoginId;
 use crate::id::{
     ClientId, CredentialId, Name, ProfileId, ProviderId, ReplicaId, RequestId, SandboxId, ShardId,
-    SigningKeyId, Workspace,
+    SigningKeyId, WebhookId, Workspace,
 };
 use crate::idempotency::IdempotencyId;
 use crate::profile::Scope;
@@ -45,6 +45,9 @@ pub enum Key {
     Client(ClientId),
     Idempotency(IdempotencyId),
     Login(LoginId),
+    Webhook(WebhookId),
+    /// By its number among those of the webhook.
+    WebhookEvent(WebhookId, u64),
 }
 
 impl Key {

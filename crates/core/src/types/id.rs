@@ -277,6 +277,10 @@ uuid_id!(
     ClientId
 );
 uuid_id!(
+    /// A webhook. A new webhook with a reused name has a new id.
+    WebhookId
+);
+uuid_id!(
     /// One process of a replica. After a restart, a replica does not own the shards of the previous process.
     SessionId
 );

@@ -261,6 +261,8 @@ fn kind(key: &Key) -> usize {
         Key::Client(_) => 16,
         Key::Idempotency(_) => 17,
         Key::Login(_) => 18,
+        Key::Webhook(_) => 19,
+        Key::WebhookEvent(..) => 20,
     }
 }
 
@@ -342,6 +344,7 @@ fn full() -> World {
         attempt: 1,
     }));
     w.done(crate::connectors::create_login(1, w.state.meta.clock));
+    crate::webhooks::fill(&mut w, SECRET);
     w
 }
 
@@ -349,7 +352,7 @@ fn full() -> World {
 fn every_secret_of_the_state_is_found_and_sealed_anew() {
     let mut w = full();
     let kinds: BTreeSet<usize> = w.state.keys().map(|key| kind(&key)).collect();
-    assert_eq!(kinds, (0..=18).collect(), "one record of each kind");
+    assert_eq!(kinds, (0..=20).collect(), "one record of each kind");
     let stored = |w: &World| -> usize {
         let in_record = |bytes: Vec<u8>| {
             let windows = bytes.windows(SECRET.len());
@@ -357,8 +360,8 @@ fn every_secret_of_the_state_is_found_and_sealed_anew() {
         };
         w.state.records().map(|(_, bytes)| in_record(bytes)).sum()
     };
-    // One value, two items of material, the token and material of the replaced value, and two keys.
-    assert_eq!(stored(&w), 8);
+    // One value, two items of material, the token and material of the replaced value, and four keys.
+    assert_eq!(stored(&w), 10);
     assert_eq!(keys::sealed(&w.state).count(), stored(&w));
 
     w.done(add(2, "k"));
@@ -374,5 +377,5 @@ fn every_secret_of_the_state_is_found_and_sealed_anew() {
     );
     assert_eq!(stored(&w), 0, "the retired data key's secrets are gone");
     let left = keys::sealed_under(&w.state);
-    assert_eq!((left[&DataKeyId(1)], left[&DataKeyId(2)]), (0, 8));
+    assert_eq!((left[&DataKeyId(1)], left[&DataKeyId(2)]), (0, 10));
 }

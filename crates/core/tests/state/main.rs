@@ -24,3 +24,4 @@ mod restart;
 mod revocation;
 mod secrets;
 mod support;
+mod webhooks;

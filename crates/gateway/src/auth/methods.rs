@@ -120,6 +120,12 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Cluster/ChooseVoters", Operator(Admin), "config:write", Everywhere),
     row("/evermint.v1.Cluster/Backup", Operator(Admin), "config:write", Everywhere),
 
+    // The replicas send requests to the receivers that editors have named.
+    row("/evermint.v1.Webhooks/CreateWebhook", Operator(Editor), "provider:write", Workspace),
+    row("/evermint.v1.Webhooks/ListWebhooks", Operator(Reader), "provider:read", Workspace),
+    row("/evermint.v1.Webhooks/UpdateWebhook", Operator(Editor), "provider:write", Workspace),
+    row("/evermint.v1.Webhooks/DeleteWebhook", Operator(Editor), "provider:write", Workspace),
+
     // The answers cover all workspaces.
     row("/evermint.v1.Keys/GetKeyStatus", Operator(Reader), "config:read", Everywhere),
     row("/evermint.v1.Keys/RotateDataKey", Operator(Admin), "config:write", Everywhere),

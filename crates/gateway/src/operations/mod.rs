@@ -18,6 +18,7 @@ pub(crate) mod refresh;
 pub(crate) mod resources;
 pub(crate) mod routes;
 pub(crate) mod sandboxes;
+pub(crate) mod webhooks;
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};

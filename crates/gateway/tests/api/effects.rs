@@ -42,7 +42,7 @@ const OPERATORS: [(&str, [CallerRole; 2]); 8] = [
 ];
 
 /// Methods that change nothing and return no secrets. Readers may call them.
-const HARMLESS: [&str; 23] = [
+const HARMLESS: [&str; 24] = [
     "Logins/GetLoginSettings",
     "Connectors/GetConnector",
     "Connectors/ListConnectors",
@@ -64,13 +64,15 @@ const HARMLESS: [&str; 23] = [
     "Clients/GetClient",
     "Clients/ListClients",
     "Cluster/GetClusterStatus",
+    "Webhooks/ListWebhooks",
     "Keys/GetKeyStatus",
     "Audit/ListAudit",
 ];
 
 /// Parts of all secrets in answers: live tokens, sandbox tokens, client secrets, join tokens, and the response that
 /// the fake cluster could not read.
-const SECRETS: [&[u8]; 5] = [
+const SECRETS: [&[u8]; 6] = [
+    b"whsec_",
     b"live-",
     b"eyJ",
     b"evermint-client-",
@@ -406,6 +408,29 @@ const ACTS: &[Act] = &[
     act("Clients/TestIdentityIssuers", Editor, &[], |now| {
         named(now, "")
     }),
+    act(
+        "Webhooks/CreateWebhook",
+        Editor,
+        &[Change, ReturnSecret],
+        |now| webhook(now, "new"),
+    ),
+    act(
+        "Webhooks/UpdateWebhook",
+        Editor,
+        &[Change, ReturnSecret],
+        |now| {
+            let request = v1::UpdateWebhookRequest {
+                workspace: now.workspace(),
+                name: "spare".to_owned(),
+                rotate_secret: true,
+                ..Default::default()
+            };
+            request.encode_to_vec()
+        },
+    ),
+    act("Webhooks/DeleteWebhook", Editor, &[Change], |now| {
+        named(now, "spare")
+    }),
     cluster_act("Cluster/RemoveReplica", &[Change], |now| {
         let newest = now.state.replicas.keys().max().unwrap();
         v1::RemoveReplicaRequest { replica: newest.0 }.encode_to_vec()
@@ -544,6 +569,16 @@ fn attachment(now: &Now, provider: &str) -> Vec<u8> {
     request.encode_to_vec()
 }
 
+fn webhook(now: &Now, name: &str) -> Vec<u8> {
+    let request = v1::CreateWebhookRequest {
+        workspace: now.workspace(),
+        name: name.to_owned(),
+        url: "https://app.example/events".to_owned(),
+        events: vec!["credential.failing".to_owned()],
+    };
+    request.encode_to_vec()
+}
+
 fn bundle(now: &Now) -> Vec<u8> {
     let request = v1::GetBundleRequest {
         workspace: now.workspace(),
@@ -641,6 +676,7 @@ fn objects(state: &State, workspace: &str) -> impl PartialEq + use<> {
                 .filter(|l| l.workspace == workspace)
                 .cloned(),
         ),
+        Vec::from_iter(state.webhooks.of(&workspace).cloned()),
         Vec::from_iter(state.profiles_in(Scope::Workspace(workspace)).cloned()),
     )
 }
@@ -719,6 +755,8 @@ async fn restore(harness: &Harness, workspace: &'static str) {
         // A new connection has no rotation that is due.
         ("Connectors/DeleteConnection", connection(&now())),
         ("Connectors/ImportConnections", import(&now(), "ann")),
+        ("Webhooks/CreateWebhook", webhook(&now(), "spare")),
+        ("Webhooks/DeleteWebhook", named(&now(), "new")),
         ("Profiles/ImportProfiles", profiles(&now(), false, "spare")),
         ("Profiles/ImportProfiles", profiles(&now(), true, "spare")),
     ] {

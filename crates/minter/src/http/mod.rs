@@ -9,3 +9,4 @@ pub(crate) mod kubernetes;
 pub(crate) mod resolver;
 pub(crate) mod transport;
 pub(crate) mod web;
+pub(crate) mod webhook;

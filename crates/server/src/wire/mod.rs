@@ -42,6 +42,7 @@ use crate::settings::Settings;
 use crate::telemetry::audit_export::Exporter;
 use crate::telemetry::metered::{Metered, Metrics};
 use crate::telemetry::traces::Traces;
+use crate::webhooks::Courier;
 
 /// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait longer.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);
@@ -111,6 +112,7 @@ impl RunningReplica {
         let issuers = config::issuers(&settings)?;
         let minter = Arc::new(HttpMinter::new(&issuers)?);
         let web = Arc::new(evermint_minter::WebClient::new(&issuers)?);
+        let receivers = Arc::new(evermint_minter::WebhookClient::new(&issuers)?);
         let kubernetes = config::kubernetes(&settings)?;
 
         let listener = TcpListener::bind(settings.api_listen)
@@ -209,6 +211,16 @@ impl RunningReplica {
             let run = backups.run(stop.clone()).map(|()| Ok(true));
             parts.spawn(part("the scheduled backups", run));
         }
+        let courier = Courier {
+            proposer: Arc::clone(&proposer),
+            view: Arc::clone(&view),
+            keyring: Arc::clone(&keyring),
+            client: Arc::clone(&receivers),
+        };
+        let deliveries = stop
+            .clone()
+            .run_until_cancelled_owned(courier.run(raft.clone()));
+        parts.spawn(part("the webhooks", deliveries.map(|_| Ok(true))));
         let export = settings.audit_export.clone();
         let export = export.map(|to| Exporter::new(to, Arc::clone(&view), &settings.data_dir));
         let exported = export.as_ref().filter(|_| settings.audit_required);
@@ -231,7 +243,7 @@ impl RunningReplica {
                 keyring: Arc::clone(&keyring),
             }),
             responses: Arc::new(ActorResponses(responses)),
-            web: Arc::new(MinterWeb(web, kubernetes)),
+            web: Arc::new(MinterWeb(web, kubernetes, receivers)),
             metrics: gateway_metrics,
         };
         let token = admin.as_ref().map(AdminTokenFile::token);

@@ -71,12 +71,17 @@ impl RefreshPolicy for Policy {
 pub(super) struct MinterWeb(
     pub(super) Arc<evermint_minter::WebClient>,
     pub(super) Option<evermint_minter::KubernetesApi>,
+    pub(super) Arc<evermint_minter::WebhookClient>,
 );
 
 #[async_trait]
 impl evermint_gateway::Web for MinterWeb {
     async fn get(&self, url: &str) -> Result<Vec<u8>, String> {
         self.0.get(url).await
+    }
+
+    fn check_receiver(&self, url: &str) -> Result<(), String> {
+        self.2.check(url)
     }
 
     async fn cluster_keys(&self, issuer: &str) -> Option<Result<Vec<u8>, String>> {

@@ -25,4 +25,5 @@ mod resize;
 mod rolling_restart;
 mod secrets;
 mod upgrade;
+mod webhooks;
 mod wiped_replica;

@@ -94,6 +94,14 @@ impl Tx<'_> {
                 self.touched.insert(Key::SigningKey(*id));
                 self.state.signing_keys.insert(*id, Arc::new(key));
             }
+            Place::WebhookKey(id) | Place::FormerWebhookKey(id) => {
+                let mut webhook = self.webhook(*id).ok()?;
+                replace(match item.place {
+                    Place::WebhookKey(_) => &mut webhook.key,
+                    _ => &mut webhook.former_key.as_mut()?.0,
+                })?;
+                self.put_webhook(webhook);
+            }
             Place::ClusterCa | Place::NextClusterCa => {
                 let mut cluster_ca = self.state.cluster_ca.as_deref()?.clone();
                 match (&item.place, cluster_ca.change.as_mut().map(|c| &mut c.step)) {

@@ -16,6 +16,7 @@ mod refreshes;
 mod resources;
 mod sandboxes;
 pub(crate) mod status;
+mod webhooks;
 
 use std::sync::Arc;
 use std::time::Duration;

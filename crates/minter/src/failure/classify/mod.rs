@@ -445,7 +445,7 @@ fn target(headers: &HeaderMap) -> String {
 
 /// Parses `Retry-After`, in seconds or as a date
 /// ([RFC 9110 §10.2.3](https://www.rfc-editor.org/rfc/rfc9110#section-10.2.3)).
-fn requested_delay(answer: &IssuerResponse) -> Option<Duration> {
+pub(crate) fn requested_delay(answer: &IssuerResponse) -> Option<Duration> {
     let text = header(&answer.headers, RETRY_AFTER).trim();
     if let Ok(seconds) = text.parse::<f64>() {
         let seconds = seconds.clamp(0.0, RETRY_AFTER_MAX_MS as f64 / 1_000.0);

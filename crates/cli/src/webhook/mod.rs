@@ -1,0 +1,116 @@
+//! `evermint webhook …`
+
+mod view;
+
+use anyhow::Result;
+use clap::{Args, Subcommand};
+use evermint_process::duration::Time;
+use evermint_proto::v1;
+use view::WebhookView;
+
+use crate::common::context::ClientContext;
+use crate::common::{DeleteArgs, delete_all};
+
+pub const EXAMPLES: &str = "\
+Types of events: credential.connected, credential.needs_reauthorization, credential.ends_soon,
+credential.failing, credential.deleted. The replicas need the receiver in issuers.allow_endpoints.
+
+Examples:
+  evermint webhook create app --url https://app.example/events
+  evermint webhook create pager --url https://pager.example/in --event credential.failing
+  evermint webhook update app --rotate-secret";
+
+#[derive(Debug, Subcommand)]
+pub enum WebhookCommand {
+    /// Send the events of this workspace to a URL. Shows the secret of their signatures, once.
+    Create {
+        /// Name within the workspace.
+        name: String,
+        /// Where events are posted.
+        #[arg(long)]
+        url: String,
+        /// A type of events; all if not given. Repeat for more.
+        #[arg(long = "event", value_name = "TYPE")]
+        events: Vec<String>,
+    },
+    /// List the webhooks of the workspace, with their waiting events and failures.
+    #[command(visible_alias = "ls")]
+    List,
+    /// Change a webhook, enable it, and try its waiting events at once.
+    Update(WebhookUpdateArgs),
+    /// Delete webhooks with their waiting events.
+    #[command(visible_alias = "rm")]
+    Delete(DeleteArgs),
+}
+
+#[derive(Args, Debug)]
+pub struct WebhookUpdateArgs {
+    /// Name within the workspace.
+    name: String,
+    /// Where events are posted.
+    #[arg(long)]
+    url: Option<String>,
+    /// A type of events, in place of the present ones. Repeat for more.
+    #[arg(long = "event", value_name = "TYPE")]
+    events: Vec<String>,
+    /// Create a new secret, and show it once.
+    #[arg(long)]
+    rotate_secret: bool,
+    /// How long the old secret signs as well; 0s if it leaked.
+    #[arg(
+        long,
+        value_name = "TIME",
+        default_value = "24h",
+        requires = "rotate_secret"
+    )]
+    grace: Time,
+}
+
+impl WebhookCommand {
+    pub async fn run(self, client: &ClientContext) -> Result<()> {
+        let workspace = client.workspace.clone();
+        match self {
+            Self::Create { name, url, events } => {
+                let done = format!("webhook {name} created");
+                let request = v1::CreateWebhookRequest {
+                    workspace,
+                    name,
+                    url,
+                    events,
+                };
+                let answer = client.gateways.write(request).await?;
+                let view = WebhookView::new(answer.webhook, answer.secret, answer.position);
+                client.out.report(&done, &view)
+            }
+            Self::List => {
+                let request = v1::ListWebhooksRequest { workspace };
+                client.out.show(&client.gateways.read(request).await?)
+            }
+            Self::Update(args) => {
+                let done = format!("webhook {} updated", args.name);
+                let grace = args.rotate_secret.then_some(args.grace);
+                let request = v1::UpdateWebhookRequest {
+                    workspace,
+                    name: args.name,
+                    url: args.url.unwrap_or_default(),
+                    events: args.events,
+                    rotate_secret: args.rotate_secret,
+                    grace_ms: grace.map_or(0, |grace| grace.as_millis()),
+                };
+                let answer = client.gateways.write(request).await?;
+                let view = WebhookView::new(answer.webhook, answer.secret, answer.position);
+                client.out.report(&done, &view)
+            }
+            Self::Delete(args) => {
+                let request = |name| v1::DeleteWebhookRequest {
+                    workspace: workspace.clone(),
+                    name,
+                };
+                let deleted = delete_all(client, "webhook", args.names, request, |answer| {
+                    (answer.deleted, answer.position)
+                });
+                client.out.show(&deleted.await?)
+            }
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Webhooks.
+
+use evermint_proto::v1;
+use evermint_report::page::{Cell, Page, Tone};
+use serde::Serialize;
+
+use crate::common::out::Render;
+
+/// The answer of `webhook create` and `update`. It is not `Debug`, because it may contain the secret.
+#[derive(Serialize)]
+pub(super) struct WebhookView {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    secret: String,
+    webhook: v1::Webhook,
+    position: u64,
+}
+
+impl WebhookView {
+    /// `secret` is empty if there is no new one.
+    pub(super) fn new(webhook: Option<v1::Webhook>, secret: String, position: u64) -> Self {
+        Self {
+            secret,
+            webhook: webhook.unwrap_or_default(),
+            position,
+        }
+    }
+}
+
+impl Render for WebhookView {
+    fn render(&self, page: &mut Page) {
+        let mut fields: Vec<(&str, Cell)> = vec![
+            ("url", self.webhook.url.as_str().into()),
+            ("events", self.webhook.events.join(", ").into()),
+        ];
+        if self.secret.is_empty() {
+            return page.fields(&fields);
+        }
+        fields.push(("secret", self.secret.as_str().into()));
+        page.fields(&fields);
+        page.line("store the secret now: it is not shown again");
+    }
+}
+
+impl Render for v1::ListWebhooksResponse {
+    fn render(&self, page: &mut Page) {
+        let empty = "no webhooks; create one with `evermint webhook create NAME --url URL`";
+        page.table(&self.webhooks, empty, |webhook, page| {
+            vec![
+                ("NAME", webhook.name.as_str().into()),
+                ("URL", webhook.url.as_str().into()),
+                ("DELIVERED", page.when_any(webhook.delivered_at_ms)),
+                ("WAITING", webhook.waiting.into()),
+                ("DROPPED", webhook.dropped.into()),
+            ]
+        });
+        for v1::Webhook {
+            name,
+            problem,
+            disabled,
+            ..
+        } in &self.webhooks
+        {
+            let text = match disabled {
+                true => format!(
+                    "{name} is disabled: {problem}; `evermint webhook update {name}` enables it"
+                ),
+                false if problem.is_empty() => continue,
+                false => format!("{name}: {problem}"),
+            };
+            page.line(Cell::new(text, Tone::Bad));
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Webhooks, their events, and the schedule of deliveries.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::provider::check_count;
+use super::{Tx, changed, cloned};
+use crate::command::{
+    AnnounceEnds, CreateWebhook, DeleteWebhook, Done, FailedDelivery, Kind, Outcome, Refusal,
+    SettleDeliveries, UpdateWebhook,
+};
+use crate::credential::Credential;
+use crate::id::WebhookId;
+use crate::record::Key;
+use crate::time::UnixMs;
+use crate::webhook::{
+    Deliveries, Event, EventType, GIVE_UP, WAITING_MAX, WEBHOOKS_MAX, Webhook, end_of,
+};
+
+/// The longest wait of an event for its next attempt.
+const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
+
+/// The longest pause of a receiver that has asked for none. An event that it always refuses holds up the others this long.
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// `first`, doubled for each further failure up to `most`, and up to a quarter less by `seed`.
+fn backoff(first: Duration, most: Duration, failures: u32, seed: u64) -> Duration {
+    let wait = most.min(first * (1 << failures.saturating_sub(1).min(16)));
+    let jitter = xxhash_rust::xxh3::xxh3_64(&seed.to_le_bytes()) % 250;
+    wait - wait * u32::try_from(jitter).unwrap_or(0) / 1_000
+}
+
+impl Tx<'_> {
+    pub(super) fn create_webhook(&mut self, command: &CreateWebhook) -> Outcome {
+        let CreateWebhook {
+            id,
+            workspace,
+            name,
+            url,
+            types,
+            key,
+        } = command.clone();
+        let webhooks = &self.state.webhooks;
+        if webhooks.named(&workspace, &name).is_some() || webhooks.all.contains_key(&id) {
+            return Err(Refusal::AlreadyExists(Kind::Webhook));
+        }
+        check_count(
+            "webhooks",
+            webhooks.of(&workspace).count() + 1,
+            WEBHOOKS_MAX,
+        )?;
+        self.audit_change("create-webhook", format_args!("{workspace}/{name}"));
+        self.put_webhook(Webhook {
+            id,
+            workspace,
+            name,
+            url,
+            types,
+            key,
+            former_key: None,
+            created_at: self.date(),
+            announced_at: UnixMs(0),
+            deliveries: Deliveries::default(),
+        });
+        self.announce_ends(&AnnounceEnds { id })
+    }
+
+    pub(super) fn update_webhook(&mut self, command: &UpdateWebhook) -> Outcome {
+        let mut webhook = self.webhook(command.id)?;
+        webhook.url = command.url.clone().unwrap_or(webhook.url);
+        webhook.types = command.types.clone().unwrap_or(webhook.types);
+        if let Some(key) = &command.key {
+            let former = std::mem::replace(&mut webhook.key, key.clone());
+            let until = self.stamp.at + Duration::from_millis(command.grace_ms);
+            webhook.former_key = (command.grace_ms > 0).then_some((former, until));
+            self.require_log_purge();
+        }
+        let deliveries = &mut webhook.deliveries;
+        (deliveries.is_gone, deliveries.paused_until) = (false, UnixMs(0));
+        let waiting = self.state.webhooks.waiting(webhook.id);
+        let later = waiting.filter(|(_, event)| event.due_at > self.stamp.at);
+        for (number, mut event) in Vec::from_iter(later.map(|(n, e)| (n, Event::clone(e)))) {
+            event.due_at = self.stamp.at;
+            self.put_event(webhook.id, number, event);
+        }
+        let (workspace, name) = (&webhook.workspace, &webhook.name);
+        self.audit_change("update-webhook", format_args!("{workspace}/{name}"));
+        self.put_webhook(webhook);
+        changed(true)
+    }
+
+    pub(super) fn delete_webhook(&mut self, command: &DeleteWebhook) -> Outcome {
+        let Ok(mut webhook) = self.webhook(command.id) else {
+            return changed(false);
+        };
+        while self.drop_oldest_event(&mut webhook) {}
+        self.touched.insert(Key::Webhook(webhook.id));
+        self.state.webhooks.all.remove(&webhook.id);
+        self.require_log_purge();
+        let (workspace, name) = (&webhook.workspace, &webhook.name);
+        self.audit_change("delete-webhook", format_args!("{workspace}/{name}"));
+        changed(true)
+    }
+
+    pub(super) fn settle_deliveries(&mut self, command: &SettleDeliveries) -> Outcome {
+        let mut webhook = self.webhook(command.id)?;
+        for number in &command.delivered {
+            if self.remove_event(&mut webhook, *number) {
+                let deliveries = &mut webhook.deliveries;
+                (deliveries.delivered_at, deliveries.failures) = (Some(self.date()), 0);
+                deliveries.cause.clear();
+            }
+        }
+        if let Some(failed) = &command.failed {
+            self.fail_delivery(&mut webhook, failed);
+        }
+        self.put_webhook(webhook);
+        Ok(Done::Ok)
+    }
+
+    fn fail_delivery(&mut self, webhook: &mut Webhook, failed: &FailedDelivery) {
+        let event = self.state.webhooks.events.get(&(webhook.id, failed.event));
+        let Some(event) = event.filter(|event| event.failures == failed.failures) else {
+            return;
+        };
+        let (mut event, now, seed) = (Event::clone(event), self.stamp.at, self.stamp.position.0);
+        event.failures += 1;
+        event.due_at = now + backoff(Duration::from_secs(5), BACKOFF_MAX, event.failures, seed);
+        self.put_event(webhook.id, failed.event, event);
+
+        let deliveries = &mut webhook.deliveries;
+        deliveries.failures = deliveries.failures.saturating_add(1);
+        deliveries.cause.clone_from(&failed.cause);
+        let pause = backoff(Duration::from_secs(1), PAUSE_MAX, deliveries.failures, seed);
+        let asked = Duration::from_millis(failed.retry_after_ms).min(BACKOFF_MAX);
+        deliveries.paused_until = now + pause.max(asked);
+        deliveries.is_gone = failed.is_gone;
+        let name = format!("{}/{}", webhook.workspace, webhook.name);
+        if failed.is_gone {
+            self.audit_change("disable-webhook", &name);
+        }
+        let waiting = self.state.webhooks.waiting(webhook.id);
+        let too_old = waiting.take_while(|(_, e)| e.at + GIVE_UP <= now).count();
+        for _ in 0..too_old {
+            self.drop_oldest_event(webhook);
+        }
+        if too_old > 0 {
+            self.audit_routine_change("drop-events", format_args!("{too_old} for {name}"));
+        }
+    }
+
+    pub(super) fn announce_ends(&mut self, command: &AnnounceEnds) -> Outcome {
+        let (mut webhook, now) = (self.webhook(command.id)?, self.stamp.at);
+        if webhook.wants(EventType::EndsSoon) {
+            for credential in self.state.credentials.clone().values() {
+                if webhook.awaits_end_of(credential, now) {
+                    self.add_event(&mut webhook, EventType::EndsSoon, credential);
+                }
+            }
+            webhook.announced_at = now;
+        }
+        self.put_webhook(webhook);
+        Ok(Done::Ok)
+    }
+
+    /// Stores the events of a change of a credential. Its provider has to be in the state.
+    pub(super) fn tell_webhooks(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
+        let Some(credential) = is.or(was).filter(|c| !c.id.key.is_derived()) else {
+            return;
+        };
+        let webhooks = self.state.webhooks.of(&credential.workspace).cloned();
+        for known in Vec::from_iter(webhooks) {
+            for kind in EventType::ALL {
+                if known.wants(kind)
+                    && kind.happens(was, is, known.announced_at)
+                    && let Ok(mut webhook) = self.webhook(known.id)
+                {
+                    self.add_event(&mut webhook, kind, credential);
+                    self.put_webhook(webhook);
+                }
+            }
+        }
+    }
+
+    fn add_event(&mut self, webhook: &mut Webhook, kind: EventType, credential: &Credential) {
+        let Some(provider) = self.state.providers.get(&credential.id.provider) else {
+            return;
+        };
+        let has_cause = matches!(kind, EventType::NeedsReauthorization | EventType::Failing);
+        let refresh = credential.refresh.as_ref().filter(|_| has_cause);
+        let event = Event {
+            kind,
+            at: self.stamp.at,
+            position: self.stamp.position,
+            provider: provider.name.clone(),
+            is_connector: !provider.is_plain(),
+            user: provider.user().cloned(),
+            credential: credential.id.key.clone(),
+            cause: refresh.map(|r| r.health.cause.clone()).unwrap_or_default(),
+            ends_at: end_of(credential),
+            failures: 0,
+            due_at: self.stamp.at,
+        };
+        if webhook.deliveries.waiting >= WAITING_MAX {
+            self.drop_oldest_event(webhook);
+        }
+        self.put_event(webhook.id, webhook.deliveries.next, event);
+        webhook.deliveries.next += 1;
+        webhook.deliveries.waiting += 1;
+    }
+
+    /// Returns whether an event was waiting.
+    fn drop_oldest_event(&mut self, webhook: &mut Webhook) -> bool {
+        let oldest = self.state.webhooks.waiting(webhook.id).next();
+        let oldest = oldest.map(|(number, _)| number);
+        webhook.deliveries.dropped += u64::from(oldest.is_some());
+        oldest.is_some_and(|number| self.remove_event(webhook, number))
+    }
+
+    fn remove_event(&mut self, webhook: &mut Webhook, number: u64) -> bool {
+        let removed = self.state.webhooks.events.remove(&(webhook.id, number));
+        if removed.is_some() {
+            self.touched.insert(Key::WebhookEvent(webhook.id, number));
+            webhook.deliveries.waiting -= 1;
+        }
+        removed.is_some()
+    }
+
+    fn put_event(&mut self, id: WebhookId, number: u64, event: Event) {
+        self.touched.insert(Key::WebhookEvent(id, number));
+        let events = &mut self.state.webhooks.events;
+        events.insert((id, number), Arc::new(event));
+    }
+
+    pub(super) fn webhook(&self, id: WebhookId) -> Result<Webhook, Refusal> {
+        cloned(self.state.webhooks.all.get(&id), Kind::Webhook)
+    }
+
+    pub(super) fn put_webhook(&mut self, webhook: Webhook) {
+        self.touched.insert(Key::Webhook(webhook.id));
+        let all = &mut self.state.webhooks.all;
+        all.insert(webhook.id, Arc::new(webhook));
+    }
+}

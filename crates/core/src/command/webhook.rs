@@ -1,0 +1,67 @@
+//! Commands for [webhooks](crate::webhook).
+#![allow(missing_docs, reason = "the names say it")]
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Name, WebhookId, Workspace};
+use crate::secret::Sealed;
+use crate::webhook::EventType;
+
+/// Refused if the name is used.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateWebhook {
+    pub id: WebhookId,
+    pub workspace: Workspace,
+    pub name: Name,
+    pub url: String,
+    pub types: BTreeSet<EventType>,
+    pub key: Sealed,
+}
+
+/// Changes what is given, and tries the waiting events at once.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UpdateWebhook {
+    pub id: WebhookId,
+    pub url: Option<String>,
+    pub types: Option<BTreeSet<EventType>>,
+    pub key: Option<Sealed>,
+    /// For how long the replaced key signs as well.
+    pub grace_ms: u64,
+}
+
+/// Deletes a webhook with its waiting events.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeleteWebhook {
+    pub id: WebhookId,
+}
+
+/// The results of attempts to deliver events. A repetition changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettleDeliveries {
+    pub id: WebhookId,
+    /// The numbers of the events that the receiver has accepted.
+    pub delivered: Vec<u64>,
+    /// The attempt after them.
+    pub failed: Option<FailedDelivery>,
+}
+
+/// An attempt that the receiver has not accepted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailedDelivery {
+    pub event: u64,
+    /// The failures of the event before this one.
+    pub failures: u32,
+    pub cause: String,
+    /// The wait that the receiver has asked for.
+    pub retry_after_ms: u64,
+    /// Whether the receiver wants no more events.
+    pub is_gone: bool,
+}
+
+/// Stores an event for each credential whose end has come near.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AnnounceEnds {
+    pub id: WebhookId,
+}

@@ -1,0 +1,248 @@
+//! Webhooks, and the events that wait for their delivery.
+//!
+//! An event is stored by the command that causes it, and removed after its receiver has accepted it. So it is delivered
+//! at least once, whichever replica leads.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use crate::connector::UserId;
+use crate::credential::{Credential, Verdict};
+use crate::id::{CredentialKey, Name, Position, WebhookId, Workspace};
+use crate::material_expiry;
+use crate::secret::Sealed;
+use crate::time::UnixMs;
+
+/// Most webhooks of a workspace.
+pub const WEBHOOKS_MAX: usize = 8;
+
+/// Most events that wait for one receiver. The oldest make room.
+pub const WAITING_MAX: u64 = 200_000;
+
+/// An event is given up when an attempt fails this long after it.
+pub const GIVE_UP: Duration = Duration::from_secs(3 * 86_400);
+
+/// A credential is failing from this number of failed mints in a row.
+const FAILURES: u32 = 3;
+
+/// The webhooks of all workspaces.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Webhooks {
+    /// The receivers.
+    pub all: OrdMap<WebhookId, Arc<Webhook>>,
+    /// The waiting events of each, by number.
+    pub events: OrdMap<(WebhookId, u64), Arc<Event>>,
+}
+
+impl Webhooks {
+    /// The webhooks of one workspace.
+    pub fn of<'a>(&'a self, workspace: &'a Workspace) -> impl Iterator<Item = &'a Arc<Webhook>> {
+        self.all.values().filter(move |w| w.workspace == *workspace)
+    }
+
+    /// A webhook by name.
+    pub fn named(&self, workspace: &Workspace, name: &Name) -> Option<&Arc<Webhook>> {
+        let mut all = self.all.values();
+        all.find(|w| w.name == *name && w.workspace == *workspace)
+    }
+
+    /// The events that wait for a receiver with their numbers, the oldest first.
+    pub fn waiting(&self, id: WebhookId) -> impl Iterator<Item = (u64, &Arc<Event>)> {
+        let events = self.events.range((id, 0)..=(id, u64::MAX));
+        events.map(|((_, number), event)| (*number, event))
+    }
+}
+
+/// A receiver of the events of one workspace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Webhook {
+    /// The unique id.
+    pub id: WebhookId,
+    /// Whose events it gets.
+    pub workspace: Workspace,
+    /// Unique within the workspace.
+    pub name: Name,
+    /// Where events are posted.
+    pub url: String,
+    /// The events that it gets; all if empty.
+    pub types: BTreeSet<EventType>,
+    /// The key of its signatures.
+    pub key: Sealed,
+    /// The key before that, which signs as well until this time.
+    pub former_key: Option<(Sealed, UnixMs)>,
+    /// When it was created.
+    pub created_at: UnixMs,
+    /// What [`ends_soon`] at this time has been announced.
+    pub announced_at: UnixMs,
+    /// The state of its deliveries.
+    pub deliveries: Deliveries,
+}
+
+impl Webhook {
+    /// Whether events of this type are stored for it.
+    pub fn wants(&self, kind: EventType) -> bool {
+        !self.deliveries.is_gone && (self.types.is_empty() || self.types.contains(&kind))
+    }
+
+    /// Whether the end of a credential has come near since the last announcement.
+    pub fn awaits_end_of(&self, credential: &Credential, now: UnixMs) -> bool {
+        credential.workspace == self.workspace
+            && ends_soon(credential, now)
+            && !ends_soon(credential, self.announced_at)
+    }
+}
+
+/// The state of the deliveries to one receiver.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deliveries {
+    /// The number of the next event.
+    pub next: u64,
+    /// How many events wait.
+    pub waiting: u64,
+    /// How many events were given up.
+    pub dropped: u64,
+    /// The date of the newest delivery.
+    pub delivered_at: Option<UnixMs>,
+    /// The failed attempts since then.
+    pub failures: u32,
+    /// Why the newest of them failed.
+    pub cause: String,
+    /// Nothing is sent before this time.
+    pub paused_until: UnixMs,
+    /// Whether the receiver has answered `410 Gone`.
+    pub is_gone: bool,
+}
+
+/// What happened to a credential.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Event {
+    /// What happened.
+    pub kind: EventType,
+    /// When, by the cluster clock.
+    pub at: UnixMs,
+    /// The command that caused it. Unlike the number of the event, it is not used again after a restore.
+    pub position: Position,
+    /// The provider or the connector.
+    pub provider: Name,
+    /// Whether that is a connector.
+    pub is_connector: bool,
+    /// The user, if the credential is a connection.
+    pub user: Option<UserId>,
+    /// The key of the credential.
+    pub credential: CredentialKey,
+    /// The cause in the credential's status, which has no secret.
+    pub cause: String,
+    /// When the credential or its material ends.
+    pub ends_at: Option<UnixMs>,
+    /// The failed attempts to deliver it.
+    pub failures: u32,
+    /// The earliest time of the next attempt.
+    pub due_at: UnixMs,
+}
+
+/// The types of events.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum EventType {
+    /// A new grant or configuration has given its first token.
+    Connected,
+    /// The issuer does not accept the grant any more.
+    NeedsReauthorization,
+    /// See [`ends_soon`].
+    EndsSoon,
+    /// Mints keep failing for another reason than the grant.
+    Failing,
+    /// The credential was deleted.
+    Deleted,
+}
+
+impl EventType {
+    /// All of them.
+    pub const ALL: [Self; 5] = [
+        Self::Connected,
+        Self::NeedsReauthorization,
+        Self::EndsSoon,
+        Self::Failing,
+        Self::Deleted,
+    ];
+
+    /// The name for receivers.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Connected => "credential.connected",
+            Self::NeedsReauthorization => "credential.needs_reauthorization",
+            Self::EndsSoon => "credential.ends_soon",
+            Self::Failing => "credential.failing",
+            Self::Deleted => "credential.deleted",
+        }
+    }
+
+    /// Whether a change of a credential is an event of this type, for a webhook that was told of ends at `announced_at`.
+    pub(crate) fn happens(
+        self,
+        was: Option<&Credential>,
+        is: Option<&Credential>,
+        announced_at: UnixMs,
+    ) -> bool {
+        let begins =
+            |holds: &dyn Fn(&Credential) -> bool| is.is_some_and(holds) && !was.is_some_and(holds);
+        match self {
+            // An idle connection has no token, so only its logins count.
+            Self::Connected if is.is_some_and(Credential::is_connection) => is
+                .zip(was)
+                .is_some_and(|(is, was)| is.has_logged_in_since(was)),
+            Self::Connected => {
+                let epoch = |c: Option<&Credential>| c?.refresh.as_ref().map(|r| r.epoch);
+                begins(&is_connected) || is.is_some_and(is_connected) && epoch(was) != epoch(is)
+            }
+            Self::NeedsReauthorization => begins(&needs_reauthorization),
+            Self::EndsSoon => begins(&|credential| ends_soon(credential, announced_at)),
+            Self::Failing => begins(&is_failing),
+            Self::Deleted => was.is_some() && is.is_none(),
+        }
+    }
+}
+
+impl std::str::FromStr for EventType {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let known = Self::ALL.into_iter().find(|kind| kind.as_str() == text);
+        known.ok_or_else(|| format!("must be one of {}", Self::ALL.map(Self::as_str).join(", ")))
+    }
+}
+
+/// Whether the present configuration has given a token. Its epoch is the position at which it was stored.
+fn is_connected(credential: &Credential) -> bool {
+    let minted = credential.refresh.as_ref().zip(credential.value.as_ref());
+    minted.is_some_and(|(refresh, value)| value.position.0 >= refresh.epoch.0)
+}
+
+fn needs_reauthorization(credential: &Credential) -> bool {
+    let refresh = credential.refresh.as_ref();
+    refresh.is_some_and(|r| r.health.verdict == Verdict::NeedsReauthorization)
+}
+
+fn is_failing(credential: &Credential) -> bool {
+    let refresh = credential.refresh.as_ref();
+    refresh.is_some_and(|r| r.failures >= FAILURES || r.health.is_final)
+        && !needs_reauthorization(credential)
+}
+
+/// The first end that no mint moves: that of a static value, or of material.
+pub fn end_of(credential: &Credential) -> Option<UnixMs> {
+    match &credential.refresh {
+        Some(refresh) => material_expiry::deadlines(refresh).into_values().min(),
+        None => credential.value.as_ref()?.expires_at,
+    }
+}
+
+/// Whether somebody has to replace a credential within a week.
+pub fn ends_soon(credential: &Credential, now: UnixMs) -> bool {
+    !credential.id.key.is_derived()
+        && !needs_reauthorization(credential)
+        && end_of(credential).is_some_and(|end| end <= now + material_expiry::URGENT)
+}

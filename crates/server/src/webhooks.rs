@@ -1,0 +1,175 @@
+//! Delivers the events of webhooks while this replica leads, with one task for each receiver.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::command::{AnnounceEnds, Command, FailedDelivery, SettleDeliveries};
+use evermint_core::id::WebhookId;
+use evermint_core::port::{Proposer, StateView};
+use evermint_core::state::State;
+use evermint_core::time::{UnixMs, millis};
+use evermint_core::webhook::{Event, EventType, Webhook};
+use evermint_gateway::{MemberRole, RaftStatus};
+use evermint_minter::{NotDelivered, WebhookClient, WebhookMessage};
+use evermint_seal::{Context, Keyring};
+use serde_json::json;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep};
+
+/// How often the leader looks for events.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often it looks for credentials whose end has come near.
+const ENDS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Deliveries are recorded in the log after this number, or this time. The next leader repeats those that are not.
+const ROUND: (usize, Duration) = (100, Duration::from_secs(1));
+
+/// What deliveries need.
+pub(crate) struct Courier {
+    pub(crate) proposer: Arc<dyn Proposer>,
+    pub(crate) view: Arc<dyn StateView>,
+    pub(crate) keyring: Arc<Keyring>,
+    pub(crate) client: Arc<WebhookClient>,
+}
+
+impl Courier {
+    /// Runs until it is dropped.
+    pub(crate) async fn run(self, raft: watch::Receiver<RaftStatus>) {
+        let courier = Arc::new(self);
+        let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::<_, AbortHandle>::new());
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let leads = raft.borrow().role == MemberRole::Leader;
+            let webhooks = courier.view.state().webhooks.all.clone();
+            let has_ended = |id: &WebhookId, task: &mut AbortHandle| {
+                !leads || !webhooks.contains_key(id) || task.is_finished()
+            };
+            for (_, task) in running.extract_if(.., has_ended) {
+                task.abort();
+            }
+            while tasks.try_join_next().is_some() {}
+            for id in webhooks.keys().filter(|_| leads) {
+                let serve = || tasks.spawn(Arc::clone(&courier).serve(*id));
+                running.entry(*id).or_insert_with(serve);
+            }
+        }
+    }
+
+    async fn serve(self: Arc<Self>, id: WebhookId) {
+        let mut look_for_ends = Instant::now();
+        loop {
+            if look_for_ends <= Instant::now() {
+                look_for_ends = Instant::now() + ENDS_INTERVAL;
+                self.announce_ends(id).await;
+            }
+            match self.deliver(id).await {
+                Some(round) => self.propose(Command::SettleDeliveries(round)).await,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
+    async fn announce_ends(&self, id: WebhookId) {
+        let (state, now) = (self.view.state(), self.view.now());
+        let any = tokio::task::spawn_blocking(move || {
+            state.webhooks.all.get(&id).is_some_and(|webhook| {
+                let mut credentials = state.credentials.values();
+                webhook.wants(EventType::EndsSoon)
+                    && credentials.any(|credential| webhook.awaits_end_of(credential, now))
+            })
+        });
+        if any.await.unwrap_or(false) {
+            self.propose(Command::AnnounceEnds(AnnounceEnds { id }))
+                .await;
+        }
+    }
+
+    async fn propose(&self, command: Command) {
+        match self.proposer.propose(command).await {
+            Ok(answer) => drop(self.view.reached(answer.position, ROUND.1).await),
+            Err(error) => {
+                tracing::info!(%error, "events of a webhook may be delivered again");
+                sleep(ROUND.1).await;
+            }
+        }
+    }
+
+    /// Sends the events that are due, the oldest first, until one fails. `None` if there are none.
+    async fn deliver(&self, id: WebhookId) -> Option<SettleDeliveries> {
+        let (state, now, began) = (self.view.state(), self.view.now(), Instant::now());
+        let webhook = state.webhooks.all.get(&id)?;
+        if webhook.deliveries.is_gone || webhook.deliveries.paused_until > now {
+            return None;
+        }
+        let due = state.webhooks.waiting(id).filter(|(_, e)| e.due_at <= now);
+        let due: Vec<_> = due.take(ROUND.0).collect();
+        let (mut delivered, mut failed) = (Vec::new(), None);
+        for &(number, event) in &due {
+            let message = WebhookMessage {
+                id: format!("msg_{:032x}_{}_{number}", id.0, event.position.0),
+                at: self.view.wall(),
+                body: body(&state, webhook, event),
+            };
+            if let Err(not) = self.post(webhook, message, now).await {
+                let (workspace, name, cause) = (&webhook.workspace, &webhook.name, not.cause);
+                tracing::warn!(%workspace, webhook = %name, cause, "an event was not delivered");
+                failed = Some(FailedDelivery {
+                    event: number,
+                    failures: event.failures,
+                    cause,
+                    retry_after_ms: millis(not.retry_after),
+                    is_gone: not.is_gone,
+                });
+                break;
+            }
+            delivered.push(number);
+            if began.elapsed() >= ROUND.1 {
+                break;
+            }
+        }
+        (!due.is_empty()).then_some(SettleDeliveries {
+            id,
+            delivered,
+            failed,
+        })
+    }
+
+    async fn post(
+        &self,
+        webhook: &Webhook,
+        message: WebhookMessage,
+        now: UnixMs,
+    ) -> Result<(), NotDelivered> {
+        let former = webhook.former_key.iter().filter(|(_, until)| now < *until);
+        let keys = std::iter::once(&webhook.key).chain(former.map(|(key, _)| key));
+        let context = Context::Webhook { id: webhook.id };
+        let keys: Result<Vec<_>, _> = keys.map(|key| self.keyring.open(&context, key)).collect();
+        let keys = keys.map_err(|error| error.to_string())?;
+        self.client.post(&webhook.url, message, &keys).await
+    }
+}
+
+/// All types of events have the same fields.
+fn body(state: &State, webhook: &Webhook, event: &Event) -> String {
+    let date = |at: UnixMs| {
+        let at = jiff::Timestamp::from_millisecond(state.date(at).0.cast_signed());
+        at.ok().map(|at| at.to_string())
+    };
+    let body = json!({
+        "type": event.kind.as_str(),
+        "timestamp": date(event.at),
+        "data": {
+            "workspace": webhook.workspace,
+            "provider": (!event.is_connector).then_some(&event.provider),
+            "connector": event.is_connector.then_some(&event.provider),
+            "user": event.user,
+            "credential": event.credential,
+            "cause": Some(&event.cause).filter(|cause| !cause.is_empty()),
+            "ends_at": event.ends_at.and_then(date),
+        },
+    });
+    body.to_string()
+}
