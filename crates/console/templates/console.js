@@ -7,6 +7,7 @@ const find = (selector) => document.querySelector(selector);
 function patch(old, fresh) {
   if (old.isEqualNode(fresh)) return;
   if (old.nodeName !== fresh.nodeName || old.id !== fresh.id) return old.replaceWith(fresh);
+  if (old.name === "form" && fresh.name === "form") return;
   if (old.nodeType !== Node.ELEMENT_NODE) {
     old.nodeValue = fresh.nodeValue;
     return;
@@ -78,30 +79,37 @@ function follow() {
   };
 }
 
-if (!find(".login")) {
+if (find("main[data-live]")) {
   follow();
   document.addEventListener("visibilitychange", () => isOutdated && update());
 }
 
 // The way back from a credential leads to the same search, and to the credential in it.
 const search = find("#search");
-if (search) addEventListener("pagehide", () => sessionStorage.setItem("search", location.search));
+if (search) addEventListener("pagehide", () => sessionStorage.setItem(location.pathname, location.search));
 document.addEventListener("click", ({ target }) => {
-  if (target.id === "back") target.search = sessionStorage.getItem("search") ?? "";
+  if (target.id === "back" && !target.search) target.search = sessionStorage.getItem(target.pathname) ?? "";
 });
-[...document.querySelectorAll(".name a")].find((link) => link.href === document.referrer)?.focus();
+[...document.querySelectorAll(".name a")].find((link) => link.href === document.referrer.split("&done=")[0])?.focus();
+
+const copy = find("#copy");
+if (copy && navigator.clipboard) {
+  copy.hidden = false;
+  copy.onclick = () => navigator.clipboard.writeText(find("#secret").textContent).then(() => (copy.textContent = "Copied"));
+}
 
 let pause;
 search?.form.addEventListener("input", () => {
   clearTimeout(pause);
   pause = setTimeout(() => {
-    history.replaceState(null, "", "/?" + new URLSearchParams(new FormData(search.form)));
+    history.replaceState(null, "", "?" + new URLSearchParams(new FormData(search.form)));
     update();
   }, 100);
 });
 
 document.addEventListener("keydown", (event) => {
-  if (event.ctrlKey || event.metaKey || event.altKey || find("#rotate:popover-open")) return;
+  if (event.ctrlKey || event.metaKey || event.altKey || find("#rotate:popover-open, #form, #secret")) return;
+  if (event.target.matches("select, input:not(#search)")) return;
   const isTyping = event.target.matches("input");
   const links = [...document.querySelectorAll(".name a")];
   const current = links.indexOf(document.activeElement);

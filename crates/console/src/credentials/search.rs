@@ -8,12 +8,13 @@ use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
 use evermint_gateway::Caller;
-use evermint_report::page::{Cell, Page, Tone};
-use evermint_report::words::{verdict_cell, verdict_tone};
+use evermint_report::page::{Page, Tone};
+use evermint_report::words::verdict_tone;
 use serde::Deserialize;
 
-use crate::pages::{CredentialGroup, CredentialRow, LifetimeBar};
-use crate::{clock, link};
+use super::pages::{CredentialGroup, CredentialRow, LifetimeBar};
+use crate::html::{clock, link};
+use crate::objects::{STATIC, history_link, login_button, state_of};
 
 /// Credentials on one page.
 const PAGE: usize = 100;
@@ -81,18 +82,6 @@ impl StateKind {
     }
 }
 
-/// The state of a credential that is not minted.
-const STATIC: &str = "static";
-
-/// The state of a credential in one word.
-pub(super) fn state_of(credential: &Credential, now: UnixMs) -> Cell {
-    let is_expired = credential.value.as_ref().is_some_and(|v| v.is_expired(now));
-    match credential.refresh {
-        None if !is_expired => STATIC.into(),
-        _ => verdict_cell(credential.verdict(now).as_str()),
-    }
-}
-
 /// A part of the matching credentials.
 pub(super) struct SearchResult {
     pub(super) rows: Vec<CredentialRow>,
@@ -125,7 +114,7 @@ impl Filter {
             let may_read = readable.entry(workspace);
             let may_read = *may_read.or_insert_with(|| caller.may(READ, Some(workspace)));
             let provider = state.providers.get(&credential.id.provider);
-            let Some(provider) = provider.filter(|_| may_read) else {
+            let Some(provider) = provider.filter(|provider| may_read && provider.is_plain()) else {
                 continue;
             };
             let shown = state_of(credential, now);
@@ -161,7 +150,9 @@ impl Filter {
         });
         let times = clock(now.0);
         let page = matches.iter().skip(self.from).take(PAGE);
-        let rows: Vec<CredentialRow> = page.map(|found| found.row(state, now, &times)).collect();
+        let rows: Vec<CredentialRow> = page
+            .map(|found| found.row(state, now, &times, caller))
+            .collect();
         let end = self.from + rows.len();
         SearchResult {
             groups: self.groups(&counts),
@@ -207,7 +198,7 @@ impl Filter {
 }
 
 impl Match<'_> {
-    fn row(&self, state: &State, now: UnixMs, times: &Page) -> CredentialRow {
+    fn row(&self, state: &State, now: UnixMs, times: &Page, caller: &Caller) -> CredentialRow {
         let (provider, credential) = (self.provider, self.credential);
         let when = |at: Option<UnixMs>| at.map_or_else(String::new, |at| times.when(at.0));
         let refresh = credential.refresh.as_ref();
@@ -237,19 +228,9 @@ impl Match<'_> {
                 None => when(due),
             },
             owner: owner.map_or_else(String::new, |owner| owner.replica.to_string()),
+            login: login_button(caller, provider, credential, now).filter(|b| b.class == "main"),
         }
     }
-}
-
-/// Returns the link to the history of a credential.
-pub(super) fn history_link(workspace: &Workspace, provider: &str, key: &str) -> String {
-    let workspace = workspace.to_string();
-    let query = [
-        ("workspace", workspace.as_str()),
-        ("provider", provider),
-        ("key", key),
-    ];
-    link("/credential", &query)
 }
 
 /// Returns the remaining lifetime of a minted token, if it expires.
@@ -291,6 +272,8 @@ mod tests {
             created_at: NOW,
             touched: Position(1),
             labels: Default::default(),
+            connector: None,
+            connection: None,
             set: String::new(),
         };
         let value = end.map(|end| Value {

@@ -1,81 +1,73 @@
-//! The history of one credential, and its rotation.
+//! The history of one credential.
 
-use axum::Form;
-use axum::extract::{Query, State};
-use axum::response::{IntoResponse, Redirect, Response};
-use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
+use axum::response::Response;
+use evermint_core::id::{CredentialId, CredentialKey, Name};
 use evermint_core::state::State as ClusterState;
 use evermint_proto::v1;
-use evermint_proto::v1::audit_client::AuditClient;
-use evermint_proto::v1::refreshes_client::RefreshesClient;
 use evermint_report::explain::{Explanation, WaitsFor};
 use evermint_report::page::{Page, absolute};
-use serde::Deserialize;
 use tonic::Status;
 
-use crate::credentials::{history_link, state_of};
-use crate::pages::EventRow;
-use crate::{ApiRefusal, Console, ConsoleUser, clock, html, pages};
+use super::pages::{CredentialPage, EventRow};
+use super::refresh::status;
+use crate::html::html;
+use crate::html::sheet::Button;
+use crate::objects::{login_button, state_of};
+use crate::visit::{Refusal, Visit};
 
 /// Maximum number of shown mints.
 const MINTS: u32 = 50;
 /// Maximum number of shown sandboxes, routes and clients.
 const USERS: usize = 5;
-/// The API method that starts a mint.
-const ROTATE: &str = "/evermint.v1.Refreshes/RotateCredential";
 /// Callers that may use this API method see the sandboxes of a workspace.
 const SANDBOXES_OF: &str = "/evermint.v1.Sandboxes/ListSandboxes";
 const ROUTES_OF: &str = "/evermint.v1.Inference/ListRoutes";
 const CLIENTS_OF: &str = "/evermint.v1.Clients/ListClients";
 
-/// The name of a credential.
-#[derive(Clone, Debug, Deserialize)]
-pub(super) struct Id {
-    workspace: Workspace,
-    provider: Name,
-    key: CredentialKey,
-}
-
-pub(super) async fn show(
-    State(console): State<Console>,
-    Query(id): Query<Id>,
-    reader: ConsoleUser,
-) -> Result<Response, ApiRefusal> {
-    // Checks the role of the reader, too.
-    let refresh = reader.refresh(&id).await?;
-    let node = &console.replica()?.view;
-    let state = node.state();
+pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
+    // Checks the role of the user, too.
+    let refresh = status(&visit).await?;
+    let (name, key) = (visit.param("provider"), visit.param("key"));
+    let state = visit.view.state();
+    let found = name.parse().ok().and_then(|name: Name| {
+        let provider = state.provider_named(&visit.workspace, &name)?;
+        let id = CredentialId {
+            provider: provider.id,
+            key: CredentialKey::or_derived(key).ok()?,
+        };
+        Some((provider, state.credentials.get(&id)?))
+    });
     let missing = || Status::not_found("this credential does not exist");
-    let provider = state
-        .provider_named(&id.workspace, &id.provider)
-        .ok_or_else(missing)?;
-    let credential = CredentialId {
-        provider: provider.id,
-        key: id.key.clone(),
-    };
-    let credential = state.credentials.get(&credential).ok_or_else(missing)?;
-    let now = node.now();
-    let times = clock(now.0);
-    let mut page = pages::CredentialPage {
-        frame: reader.frame(id.key.to_string()),
-        workspace: id.workspace.to_string(),
-        provider: id.provider.to_string(),
-        key: id.key.to_string(),
+    let (provider, credential) = found.ok_or_else(missing)?;
+    let (now, times) = (visit.view.now(), visit.clock());
+    let link = |path| visit.link(path, &[("provider", name), ("key", key)]);
+    let mut page = CredentialPage {
+        frame: visit.live_frame(key),
+        provider: name.to_owned(),
+        key: key.to_owned(),
         state: state_of(credential, now),
         problems: Vec::new(),
-        may_rotate: false,
+        buttons: Vec::from_iter(login_button(&visit.caller, provider, credential, now)),
+        rotate: None,
         fields: Vec::new(),
         next: Vec::new(),
         mints: Vec::new(),
         mints_problem: String::new(),
     };
+    let of_provider = visit.link("/provider", &[("provider", name)]);
+    page.buttons.push(Button::new("Provider", of_provider));
     match refresh {
         Some(refresh) => {
-            page.may_rotate = reader.caller.may(ROTATE, Some(&id.workspace));
-            reader.explain(&id, refresh, &times, &mut page).await?;
+            let may_rotate = visit.may::<v1::RotateCredentialRequest>();
+            page.rotate = may_rotate.then(|| link("/rotate"));
+            if visit.may::<v1::ConfigureRefreshRequest>() && !credential.id.key.is_derived() {
+                let settings = Button::new("Refresh settings", link("/credential/refresh"));
+                page.buttons.push(settings);
+            }
+            explain(&visit, refresh, &times, &mut page).await?;
         }
         None => {
-            let kind = "static: `evermint provider update` changes its value";
+            let kind = "static: the settings of its provider change its value";
             page.fields.push(("kind", kind.to_owned()));
             if let Some(end) = credential.value.as_ref().and_then(|value| value.expires_at) {
                 page.next
@@ -83,93 +75,65 @@ pub(super) async fn show(
             }
         }
     }
-    let may_list = |method: &str| reader.caller.may(method, Some(&id.workspace));
+    let may_list = |method: &str| visit.caller.may(method, Some(&visit.workspace));
     if let Some(users) = users(&state, &credential.id, may_list) {
         page.fields.push(("used by", users));
     }
     Ok(html(&page))
 }
 
-/// Mints now. The page then shows the mint.
-pub(super) async fn rotate(
-    reader: ConsoleUser,
-    Form(id): Form<Id>,
-) -> Result<Response, ApiRefusal> {
-    let request = v1::RotateCredentialRequest {
-        workspace: id.workspace.to_string(),
-        provider: id.provider.to_string(),
-        credential_key: id.key.to_string(),
+async fn explain(
+    visit: &Visit,
+    refresh: v1::RefreshStatus,
+    times: &Page,
+    page: &mut CredentialPage,
+) -> Result<(), Status> {
+    let cluster = visit.call(v1::GetClusterStatusRequest::default()).await?;
+    let request = v1::ListAuditRequest {
+        workspace: visit.workspace.to_string(),
+        provider: page.provider.clone(),
+        credential_key: page.key.clone(),
+        kind: "mint".to_owned(),
+        newest: true,
+        limit: MINTS,
         ..Default::default()
     };
-    let mut refreshes = RefreshesClient::new(reader.api);
-    refreshes.rotate_credential(request).await?;
-    let link = history_link(&id.workspace, id.provider.as_str(), id.key.as_str());
-    Ok(Redirect::to(&link).into_response())
-}
-
-impl ConsoleUser {
-    /// The status of a refresh; `None` for a static credential.
-    async fn refresh(&self, id: &Id) -> Result<Option<v1::RefreshStatus>, Status> {
-        let request = v1::GetRefreshStatusRequest {
-            workspace: id.workspace.to_string(),
-            provider: id.provider.to_string(),
-            credential_key: id.key.to_string(),
-            consistent: false,
-        };
-        let mut refreshes = RefreshesClient::new(self.api.clone());
-        let status = refreshes.get_refresh_status(request).await?.into_inner();
-        Ok(status.refreshes.into_iter().next())
+    // A page that follows changes would fill the audit trail with refused calls.
+    let mints = match visit.may_audit() {
+        true => visit.call(request).await.map(|list| list.records),
+        false => Err(Status::permission_denied(
+            "they need the role reader in all workspaces",
+        )),
+    };
+    let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
+    let explanation = Explanation::new(refresh, mints, &cluster);
+    let refresh = &explanation.refresh;
+    if !refresh.cause.is_empty() {
+        page.problems.push(refresh.cause.clone());
     }
-
-    async fn explain(
-        &self,
-        id: &Id,
-        refresh: v1::RefreshStatus,
-        times: &Page,
-        page: &mut pages::CredentialPage,
-    ) -> Result<(), Status> {
-        let cluster = self.cluster().await?;
-        let request = v1::ListAuditRequest {
-            workspace: id.workspace.to_string(),
-            provider: id.provider.to_string(),
-            credential_key: id.key.to_string(),
-            kind: "mint".to_owned(),
-            newest: true,
-            limit: MINTS,
-            ..Default::default()
-        };
-        let mints = AuditClient::new(self.api.clone()).list_audit(request).await;
-        let mints = mints.map(|list| list.into_inner().records);
-        let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
-        let explanation = Explanation::new(refresh, mints, &cluster);
-        let refresh = &explanation.refresh;
-        if !refresh.cause.is_empty() {
-            page.problems.push(refresh.cause.clone());
-        }
-        let needs_help = matches!(
-            explanation.waits_for,
-            WaitsFor::Operator | WaitsFor::Quorum | WaitsFor::Owner | WaitsFor::LostReplica
-        );
-        if needs_help || !refresh.remedy.is_empty() {
-            page.problems
-                .push(format!("You can do: {}", explanation.remedy()));
-        }
-        page.fields = explanation.fields(times);
-        page.fields.push(("strategy", refresh.strategy.clone()));
-        if !refresh.token_url.is_empty() {
-            page.fields.push(("issuer", refresh.token_url.clone()));
-        }
-        let next = explanation.next().into_iter().rev();
-        page.next = next.map(|(at, text)| step(times, at, text)).collect();
-        let mints = explanation.mints().map(|(record, mint)| EventRow {
-            id: format!("event-{}", record.number),
-            text: mint,
-            ..step(times, record.at_ms, String::new())
-        });
-        page.mints = mints.collect();
-        page.mints_problem.clone_from(&explanation.mints_problem);
-        Ok(())
+    let needs_help = matches!(
+        explanation.waits_for,
+        WaitsFor::Operator | WaitsFor::Quorum | WaitsFor::Owner | WaitsFor::LostReplica
+    );
+    if needs_help || !refresh.remedy.is_empty() {
+        page.problems
+            .push(format!("You can do: {}", explanation.remedy()));
     }
+    page.fields = explanation.fields(times);
+    page.fields.push(("strategy", refresh.strategy.clone()));
+    if !refresh.token_url.is_empty() {
+        page.fields.push(("issuer", refresh.token_url.clone()));
+    }
+    let next = explanation.next().into_iter().rev();
+    page.next = next.map(|(at, text)| step(times, at, text)).collect();
+    let mints = explanation.mints().map(|(record, mint)| EventRow {
+        id: format!("event-{}", record.number),
+        text: mint,
+        ..step(times, record.at_ms, String::new())
+    });
+    page.mints = mints.collect();
+    page.mints_problem.clone_from(&explanation.mints_problem);
+    Ok(())
 }
 
 fn step(times: &Page, at: u64, text: String) -> EventRow {
@@ -240,7 +204,7 @@ mod tests {
     use std::sync::Arc;
 
     use evermint_core::client::{ClientAuthMethod, ClientBinding, ClientConfig, OAuthClient};
-    use evermint_core::id::{ClientId, ProviderId};
+    use evermint_core::id::{ClientId, ProviderId, Workspace};
     use evermint_core::time::UnixMs;
 
     use super::*;

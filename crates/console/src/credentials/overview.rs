@@ -2,60 +2,54 @@
 
 use std::collections::BTreeSet;
 
-use axum::extract::{Query, State};
+use axum::extract::Query;
 use axum::response::Response;
-use evermint_core::id::ProviderId;
 use evermint_core::state::State as ClusterState;
 use evermint_proto::v1;
-use evermint_proto::v1::audit_client::AuditClient;
 use evermint_proto::v1::audit_record::Event;
 use evermint_report::page::{Cell, Page, Tone, absolute, span};
 use evermint_report::words::name;
 use evermint_report::{audit, cluster};
-use tonic::Status;
 
-use crate::credentials::{Filter, history_link};
-use crate::pages::Overview;
-use crate::{ApiRefusal, Console, ConsoleUser, clock, html, pages};
+use super::pages::{self, Overview};
+use super::search::Filter;
+use crate::html::html;
+use crate::objects::{add_provider_button, subject};
+use crate::visit::{Refusal, Visit};
 
 /// Number of audit records to read.
 const RECORDS: u32 = 200;
 /// Maximum number of shown audit records.
 const EVENTS: usize = 12;
-/// Callers that may use this API method see them.
-const AUDIT: &str = "/evermint.v1.Audit/ListAudit";
 /// A replica without a heartbeat for longer is shown as silent, in milliseconds.
 const SILENT: u64 = 3_000;
 
-pub(super) async fn show(
-    State(console): State<Console>,
-    Query(filter): Query<Filter>,
-    reader: ConsoleUser,
-) -> Result<Response, ApiRefusal> {
-    let cluster = reader.cluster().await?;
-    let records = match reader.caller.may(AUDIT, None) {
-        true => Some(reader.newest_records().await?),
+pub(super) async fn show(Query(filter): Query<Filter>, visit: Visit) -> Result<Response, Refusal> {
+    let cluster = visit.call(v1::GetClusterStatusRequest::default()).await?;
+    let newest = v1::ListAuditRequest {
+        newest: true,
+        limit: RECORDS,
+        ..Default::default()
+    };
+    let records = match visit.may_audit() {
+        true => Some(visit.call(newest).await?.records),
         false => None,
     };
-    let node = &console.replica()?.view;
-    let (state, now) = (node.state(), node.now());
-    let page = move || {
-        let found = filter.find(&state, now, &reader.caller);
-        let times = clock(now.0);
-        let events = records.map(|records| events(records, &state, &times));
+    let page = move |visit: &Visit| {
+        let state = visit.view.state();
+        let found = filter.find(&state, visit.view.now(), &visit.caller);
+        let events = records.map(|records| events(records, &state, &visit.clock()));
         let title = match found.problems {
             0 => "Credentials".to_owned(),
             n => format!("({n}) Credentials"),
         };
+        let replicas = cluster.replicas.iter().map(|r| replica(r, &cluster));
         html(&Overview {
-            frame: reader.frame(title),
+            frame: visit.live_frame(title),
             cluster: headline(&cluster),
             warnings: cluster::warnings(&cluster),
-            replicas: cluster
-                .replicas
-                .iter()
-                .map(|r| replica(r, &cluster))
-                .collect(),
+            replicas: replicas.collect(),
+            buttons: Vec::from_iter(add_provider_button(visit)),
             query: filter.q,
             group: filter.show,
             groups: found.groups,
@@ -67,27 +61,7 @@ pub(super) async fn show(
             events,
         })
     };
-    // Reads all credentials.
-    let page = tokio::task::spawn_blocking(page).await;
-    page.map_err(|_| {
-        ApiRefusal::from(Status::internal(
-            "the search failed; see the log of the replica",
-        ))
-    })
-}
-
-impl ConsoleUser {
-    async fn newest_records(&self) -> Result<Vec<v1::AuditRecord>, Status> {
-        let request = v1::ListAuditRequest {
-            newest: true,
-            limit: RECORDS,
-            ..Default::default()
-        };
-        let records = AuditClient::new(self.api.clone())
-            .list_audit(request)
-            .await?;
-        Ok(records.into_inner().records)
-    }
+    visit.scan(page).await
 }
 
 /// The newest records first. The newest failed mint of a credential stands for all of them.
@@ -164,12 +138,7 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
         Some(Event::Change(change)) => change.object.split_once(':'),
         Some(Event::Refused(_)) | None => None,
     };
-    let known = credential.and_then(|(provider, key)| {
-        let id: ProviderId = provider.parse().ok()?;
-        let provider = state.providers.get(&id)?;
-        let link = history_link(&provider.workspace, provider.name.as_str(), key);
-        Some((format!("{}/{key}", provider.name), link))
-    });
+    let known = credential.and_then(|(provider, key)| subject(state, provider.parse().ok()?, key));
     let (object, event, link) = match known {
         Some((name, link)) => (name, event, Some(link)),
         None if matches!(record.event, Some(Event::Mint(_))) => (object, event, None),

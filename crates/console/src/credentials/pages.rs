@@ -1,34 +1,10 @@
-//! The contents of the pages. Their templates are in `templates/`.
+//! The contents of the pages about credentials.
 
 use askama::Template;
-use evermint_report::page::{Cell, Tone};
+use evermint_report::page::Cell;
 
-/// The parts of each page.
-pub(super) struct Frame {
-    pub(super) title: String,
-    /// The caller of the API; `None` if the replica has no authentication, or before the login.
-    pub(super) user: Option<String>,
-}
-
-/// The form for a login.
-#[derive(Template)]
-#[template(path = "login.html")]
-pub(super) struct LoginForm {
-    pub(super) frame: Frame,
-    pub(super) problem: Option<String>,
-    /// The OpenID provider: its name, and the link to its login page.
-    pub(super) provider: Option<(String, String)>,
-    /// The page after the login.
-    pub(super) to: String,
-}
-
-/// A request that was refused.
-#[derive(Template)]
-#[template(path = "problem.html")]
-pub(super) struct ProblemPage {
-    pub(super) frame: Frame,
-    pub(super) problem: String,
-}
+use crate::html::sheet::Button;
+use crate::html::{Class as _, Frame};
 
 /// The cluster and its credentials.
 #[derive(Template)]
@@ -38,6 +14,7 @@ pub(super) struct Overview {
     pub(super) cluster: Cell,
     pub(super) warnings: Vec<Cell>,
     pub(super) replicas: Vec<ReplicaRow>,
+    pub(super) buttons: Vec<Button>,
     pub(super) query: String,
     /// The chosen group; empty for all.
     pub(super) group: String,
@@ -89,6 +66,8 @@ pub(super) struct CredentialRow {
     pub(super) next_mint: String,
     /// Empty for a static credential.
     pub(super) owner: String,
+    /// The login that it needs, if the caller may begin it.
+    pub(super) login: Option<Button>,
 }
 
 /// The remaining part of a token's lifetime, in percent.
@@ -116,13 +95,14 @@ pub(super) struct EventRow {
 #[template(path = "credential.html")]
 pub(super) struct CredentialPage {
     pub(super) frame: Frame,
-    pub(super) workspace: String,
     pub(super) provider: String,
     pub(super) key: String,
     pub(super) state: Cell,
     /// The cause of the state, and the remedy.
     pub(super) problems: Vec<String>,
-    pub(super) may_rotate: bool,
+    pub(super) buttons: Vec<Button>,
+    /// The URL that starts a mint, if the caller may.
+    pub(super) rotate: Option<String>,
     pub(super) fields: Vec<(&'static str, String)>,
     /// The latest is the first.
     pub(super) next: Vec<EventRow>,
@@ -130,20 +110,4 @@ pub(super) struct CredentialPage {
     pub(super) mints: Vec<EventRow>,
     /// The reason why there are none; empty if there can be.
     pub(super) mints_problem: String,
-}
-
-/// The CSS class of a tone.
-pub(super) trait Class {
-    fn class(&self) -> &'static str;
-}
-
-impl Class for Cell {
-    fn class(&self) -> &'static str {
-        match self.tone() {
-            Tone::Plain | Tone::Dim => "",
-            Tone::Good => "good",
-            Tone::Warn => "warn",
-            Tone::Bad => "bad",
-        }
-    }
 }

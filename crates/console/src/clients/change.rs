@@ -1,0 +1,117 @@
+//! Changes and deletes a client, and rotates its secret.
+
+use evermint_proto::{Method, v1};
+use tonic::Status;
+
+use super::show;
+use crate::form::{Done, Form, Rejected, Typed, duration_text, pairs_text};
+use crate::html::field::Field;
+use crate::visit::Visit;
+
+/// A form about the client of the page. `title` gets its name.
+async fn about<M: Method>(
+    visit: &Visit,
+    title: impl FnOnce(&str) -> String,
+    submit: &'static str,
+) -> Result<(Form, v1::Client), Status> {
+    let client = show::get(visit).await?;
+    let back = show::page(visit, &client.name);
+    let form = Form::new::<M>(visit, title(&client.name), submit, back);
+    Ok((form.of(&client.id), client))
+}
+
+pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Change client {name}");
+    let (mut form, client) = about::<v1::UpdateClientRequest>(&visit, title, "Save").await?;
+    if client.connector.is_empty() {
+        form.fields.extend([
+            Field::lines("add_credentials", "May read")
+                .value(client.credentials.join("\n"))
+                .hint("PROVIDER or PROVIDER/KEY in each line."),
+            Field::lines("labels", "May read providers with these labels")
+                .value(pairs_text(&client.labels))
+                .hint("NAME=VALUE in each line.")
+                .rare(client.labels.is_empty()),
+        ]);
+    }
+    let min_lifetime = Some(client.min_lifetime_ms).filter(|ms| *ms > 0);
+    form.fields.extend([
+        Field::lines("add_networks", "Networks")
+            .value(client.networks.join("\n"))
+            .hint("One in each line. Without any, it may log in from everywhere."),
+        Field::text("min_lifetime_ms", "Minimum token lifetime")
+            .value(duration_text(min_lifetime))
+            .hint("A token with less time left is replaced before the client gets it."),
+        Field::text("lifetime_ms", "Valid from now for")
+            .hint("Such as 90d, or 0 for no end. Empty keeps its expiry."),
+    ]);
+    Ok(form)
+}
+
+pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let client = show::get(&visit).await?;
+    let (add_credentials, remove_credentials) = typed.word_changes("add_credentials");
+    let (add_networks, remove_networks) = typed.word_changes("add_networks");
+    let (labels, delete_labels) = typed.pair_changes("labels")?;
+    let min_lifetime = typed.millis("min_lifetime_ms")?.unwrap_or(0);
+    // Another key of a narrowed provider stays narrowed.
+    let is_added = |narrowing: &v1::ClientNarrowing| {
+        let mut added = add_credentials.iter();
+        added.any(|name| name.split('/').next() == Some(&narrowing.provider))
+    };
+    let request = v1::UpdateClientRequest {
+        workspace: visit.workspace.to_string(),
+        name: client.name.clone(),
+        narrowings: client.narrowings.into_iter().filter(is_added).collect(),
+        add_credentials,
+        remove_credentials,
+        labels,
+        delete_labels,
+        add_networks,
+        remove_networks,
+        min_lifetime_ms: typed.is_changed("min_lifetime_ms").then_some(min_lifetime),
+        lifetime_ms: typed.millis("lifetime_ms")?,
+    };
+    let note = match visit.call(request).await?.changed {
+        true => "Saved.",
+        false => "Nothing has changed.",
+    };
+    Ok(Done::Page(show::page(&visit, &client.name), note.into()))
+}
+
+pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Replace the secret of client {name}?");
+    let (form, _) = about::<v1::RotateClientSecretRequest>(&visit, title, "Replace secret").await?;
+    let keep = Field::text("keep_old_ms", "The old secret stays valid for").value("1h");
+    let keep = keep.required(true).hint("Write 0 if it has leaked.");
+    Ok(form.field(keep).destructive())
+}
+
+pub(super) async fn rotate(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let request = v1::RotateClientSecretRequest {
+        workspace: visit.workspace.to_string(),
+        name: visit.param("client").to_owned(),
+        keep_old_ms: typed.millis("keep_old_ms")?.unwrap_or(0),
+    };
+    let rotated = visit.call(request).await?;
+    let client = rotated.client.unwrap_or_default();
+    Ok(show::new_secret(&visit, client, rotated.secret))
+}
+
+pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Delete client {name}?");
+    let (form, _) = about::<v1::DeleteClientRequest>(&visit, title, "Delete client").await?;
+    let about = "It can read no more tokens. Those that it has stay valid until they expire.";
+    Ok(form.about(about).destructive())
+}
+
+pub(super) async fn delete(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("client");
+    let request = v1::DeleteClientRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+    };
+    visit.call(request).await?;
+    let note = format!("Deleted client {name}.");
+    Ok(Done::Page("/clients".to_owned(), note))
+}

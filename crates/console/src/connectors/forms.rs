@@ -1,0 +1,192 @@
+//! Creates, changes and deletes a connector.
+
+use std::collections::BTreeMap;
+
+use axum::response::Response;
+use evermint_core::profile::catalog::CatalogEntry;
+use evermint_core::profile::{Profile, RefreshSpec};
+use evermint_core::spent::REFRESH_TOKEN;
+use evermint_proto::v1;
+use tonic::Status;
+
+use super::show::{self, about};
+use crate::form::{Done, Form, Rejected, Typed, duration_text};
+use crate::html::field::Field;
+use crate::html::html;
+use crate::html::sheet::Sheet;
+use crate::objects::{new_name, profiles};
+use crate::visit::{Refusal, Visit};
+
+/// Most calls of one deletion. Each takes up to 10 seconds, and the browser waits for all.
+const DELETIONS_MAX: usize = 5;
+
+fn login_of(profile: &Profile) -> Option<&RefreshSpec> {
+    let mut specs = profile.credentials.iter().flat_map(|c| &c.refresh);
+    specs.find(|spec| profiles::has_login(spec))
+}
+
+/// The fields about the app, with the values of `connector`.
+fn app_fields(connector: &v1::Connector, return_to: &str) -> [Field; 3] {
+    let keep_alive = Some(connector.keep_alive_ms).filter(|ms| *ms > 0);
+    [
+        Field::lines(return_to, "Return addresses")
+            .value(connector.return_to.join("\n"))
+            .hint("The pages of your app at which a login may end, one in each line."),
+        Field::text("connect_url", "Connect page")
+            .value(connector.connect_url.as_str())
+            .hint("The page of your app where a user connects. Agents get it when a login is needed.")
+            .rare(connector.connect_url.is_empty()),
+        Field::text("keep_alive_ms", "Keep-alive")
+            .value(duration_text(keep_alive))
+            .hint("An idle connection is minted this often, such as 5d. Empty for the default of the service.")
+            .rare(true),
+    ]
+}
+
+pub(super) async fn catalogue(visit: Visit) -> Result<Response, Refusal> {
+    let mut page = Sheet::new(visit.frame("New connector")).back("/connectors", "All connectors");
+    let table = profiles::catalogue(&visit, "/connector/new", |p| login_of(p).is_some())?;
+    page.tables.push(table);
+    Ok(html(&page))
+}
+
+pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
+    let found = profiles::find(&visit, visit.param("type"))?;
+    let redirect_uri = profiles::redirect_uri(&visit).await?;
+    let profile = found.profile();
+    let no_login = || Status::failed_precondition("this type has no login for users");
+    let spec = login_of(profile).ok_or_else(no_login)?;
+    let title = format!("New connector for {}", profiles::title(profile));
+    let back = visit.link("/connector/catalogue", &[]);
+    let mut form = Form::new::<v1::CreateConnectorRequest>(&visit, title, "Create connector", back)
+        .anywhere(&visit)
+        .about(profiles::redirect_advice(&redirect_uri))
+        .field(new_name().value(profile.id.as_str()));
+    form.fields.extend(profiles::material(profile, spec, true));
+    let settings = profiles::settings(Some(profile), &BTreeMap::new());
+    form.fields.extend(settings);
+    let app = app_fields(&v1::Connector::default(), "return_to");
+    form.fields.extend(app);
+    let issuer = Field::text("config.authorization_issuer", "Issuer");
+    let issuer = issuer.hint("The only accepted iss of a redirect (RFC 9207).");
+    let variable = Field::text("credential_key", "Variable");
+    let variable = variable.hint("The name of a user's token in sandboxes.");
+    Ok(form.field(issuer.rare(true)).field(variable.rare(true)))
+}
+
+pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = typed.get("name");
+    let refresh = v1::ConfigureRefreshRequest {
+        credential_key: typed.text("credential_key"),
+        token_url: typed.text("token_url"),
+        revoke_url: typed.text("revoke_url"),
+        ..Default::default()
+    };
+    let request = v1::CreateConnectorRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+        r#type: visit.param("type").to_owned(),
+        config: profiles::public_values(&typed),
+        credentials: profiles::secrets(&typed),
+        refresh: Some(refresh),
+        scopes: typed.scopes(),
+        return_to: typed.lines("return_to"),
+        connect_url: typed.text("connect_url"),
+        keep_alive_ms: typed.millis("keep_alive_ms")?.unwrap_or(0),
+    };
+    visit.call(request).await?;
+    let note = format!("Created connector {name}. Your app needs a client for it.");
+    Ok(Done::Page(show::page(&visit, name), note))
+}
+
+pub(super) async fn ask_save(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Settings of connector {name}");
+    let (mut form, connector) = about::<v1::UpdateConnectorRequest>(&visit, title, "Save").await?;
+    let found = profiles::find(&visit, &connector.r#type).ok();
+    let profile = found.as_ref().map(CatalogEntry::profile);
+    let declared = profile.and_then(login_of).map_or(&[][..], |s| &s.material);
+    for m in declared
+        .iter()
+        .filter(|m| m.secret && m.name != REFRESH_TOKEN)
+    {
+        let field = Field::secret(&m.name, format!("New {}", m.name));
+        let field = field.hint("It applies to all users at once. Empty keeps the stored one.");
+        let is_stored = connector.secret_material.contains(&m.name);
+        form.fields.push(field.rare(!is_stored));
+    }
+    let scopes = Field::text("scopes", "Scopes").value(connector.scopes.join(" "));
+    let scopes = scopes.hint("They apply to the next login of each user.");
+    form.fields
+        .push(scopes.required(!connector.scopes.is_empty()));
+    form.fields.extend(app_fields(&connector, "add_return_to"));
+    let public = connector.public_material.iter();
+    let public = public.map(|(k, v)| profiles::stored_value(format!("material.{k}"), k, v));
+    let mut config = connector.config.clone();
+    // The field `scopes` has them.
+    config.remove("authorization_scopes");
+    let rest = public.chain(profiles::settings(profile, &config));
+    form.fields.extend(rest.map(|field| field.rare(true)));
+    Ok(form)
+}
+
+pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("connector");
+    let (add_return_to, remove_return_to) = typed.word_changes("add_return_to");
+    let keep_alive = typed.millis("keep_alive_ms")?.unwrap_or(0);
+    let scopes = typed.is_changed("scopes").then(|| typed.scopes());
+    let request = v1::UpdateConnectorRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+        config: profiles::public_values(&typed),
+        delete_config: [typed.emptied("config"), typed.emptied("material")].concat(),
+        credentials: profiles::secrets(&typed),
+        scopes: scopes.unwrap_or_default(),
+        add_return_to,
+        remove_return_to,
+        connect_url: typed
+            .is_changed("connect_url")
+            .then(|| typed.text("connect_url")),
+        keep_alive_ms: typed.is_changed("keep_alive_ms").then_some(keep_alive),
+        ..Default::default()
+    };
+    visit.call(request).await?;
+    Ok(Done::Page(show::page(&visit, name), "Saved.".to_owned()))
+}
+
+pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Delete connector {name}?");
+    let form = about::<v1::DeleteConnectorRequest>(&visit, title, "Delete connector");
+    let (form, connector) = form.await?;
+    let form = form.destructive();
+    if connector.connections == 0 {
+        return Ok(form.about("It has no users. This destroys its client secret."));
+    }
+    let about = format!(
+        "This deletes all its connections ({}), and revokes them at the issuer. Each user would have to log in again.",
+        connector.connections
+    );
+    let name = Field::text("name", "The name of the connector").required(true);
+    Ok(form.about(about).field(name.hint("Type it to confirm.")))
+}
+
+pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("connector");
+    if typed.is_on("name") && typed.get("name") != name {
+        return Err(Rejected::field("name", format!("has to be {name}")));
+    }
+    let request = v1::DeleteConnectorRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+        delete_connections: typed.is_on("name"),
+    };
+    let mut remaining = 0;
+    for _ in 0..DELETIONS_MAX {
+        remaining = visit.call(request.clone()).await?.remaining;
+        if remaining == 0 {
+            let note = format!("Deleted connector {name}.");
+            return Ok(Done::Page("/connectors".to_owned(), note));
+        }
+    }
+    let note = format!("{remaining} connections remain. Delete the connector again to go on.");
+    Ok(Done::Page(show::page(&visit, name), note))
+}

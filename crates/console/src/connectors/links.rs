@@ -1,0 +1,78 @@
+//! Creates the link with which a user logs in, and confirms a login that no app receives.
+
+use evermint_core::secret::Secret;
+use evermint_proto::v1;
+use evermint_report::page::absolute;
+use tonic::Status;
+
+use super::show::{self, about};
+use crate::form::{Done, Form, NewSecret, Rejected, Typed};
+use crate::html::field::Field;
+use crate::objects::name_field;
+use crate::visit::Visit;
+
+fn user(visit: &Visit) -> Field {
+    let field = Field::text("user", "User").value(visit.param("user"));
+    let hint = "The id that your app has for the user, such as an email address.";
+    field.required(true).hint(hint)
+}
+
+pub(super) async fn ask_link(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("New link for connector {name}");
+    let (form, connector) = about::<v1::CreateLinkRequest>(&visit, title, "Create link").await?;
+    let form = form.field(user(&visit));
+    let form = match connector.return_to.is_empty() {
+        true => form.about("The connector has no return address. After the login, the user gets a confirmation to send to you."),
+        false => form
+            .about("After the login, your app confirms that the browser belongs to this user.")
+            .field(name_field("return_to", "Return address", connector.return_to)),
+    };
+    let ttl = Field::text("ttl_ms", "Valid for").placeholder("10m");
+    Ok(form.field(ttl.hint("At most 1h.")))
+}
+
+pub(super) async fn link(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("connector");
+    let request = v1::CreateLinkRequest {
+        workspace: visit.workspace.to_string(),
+        connector: name.to_owned(),
+        user: typed.text("user"),
+        return_to: typed.text("return_to"),
+        ttl_ms: typed.millis("ttl_ms")?.unwrap_or(0),
+    };
+    let link = visit.call(request).await?;
+    let expires = absolute(link.expires_at_ms);
+    Ok(Done::Secret(NewSecret {
+        title: format!("Link for connector {name}"),
+        advice: "Send it to the user. It can be opened once.".to_owned(),
+        fields: vec![("user", typed.text("user")), ("expires", expires)],
+        label: "Link",
+        secret: Secret::from(link.url),
+        next: show::page(&visit, name),
+    }))
+}
+
+pub(super) async fn ask_confirm(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Confirm a login for connector {name}");
+    let (form, _) = about::<v1::ConfirmLinkRequest>(&visit, title, "Connect").await?;
+    let confirmation = Field::secret("confirmation", "Confirmation").required(true);
+    Ok(form
+        .about("Confirm only a text that this user has sent you. Otherwise, the account of somebody else gets this user's id.")
+        .field(user(&visit))
+        .field(confirmation.hint("The text on the last page of the login.")))
+}
+
+pub(super) async fn confirm(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let (name, user) = (visit.param("connector"), typed.get("user"));
+    let request = v1::ConfirmLinkRequest {
+        workspace: visit.workspace.to_string(),
+        connector: name.to_owned(),
+        user: user.to_owned(),
+        confirmation: typed.text("secret.confirmation"),
+    };
+    let note = match visit.call(request).await?.pending {
+        true => "The issuer has not answered yet. This page follows.".to_owned(),
+        false => format!("Connected {user}."),
+    };
+    Ok(Done::Page(show::page(&visit, name), note))
+}

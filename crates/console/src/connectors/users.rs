@@ -1,0 +1,121 @@
+//! The connection of one user.
+
+use axum::response::Response;
+use evermint_proto::v1;
+use evermint_proto::v1::rotate_credential_response::Outcome;
+use evermint_report::page::Cell;
+use tonic::Status;
+
+use super::show;
+use crate::form::{Done, Form, Rejected, Typed};
+use crate::html::sheet::{Button, Sheet};
+use crate::html::{html, link};
+use crate::visit::{Refusal, Visit};
+
+/// Longest wait for a mint, in milliseconds.
+const MINT_WAIT_MS: u64 = 15_000;
+
+async fn get(visit: &Visit) -> Result<v1::Connection, Status> {
+    let request = v1::GetConnectionRequest {
+        workspace: visit.workspace.to_string(),
+        connector: visit.param("connector").to_owned(),
+        user: visit.param("user").to_owned(),
+        consistent: false,
+    };
+    Ok(visit.call(request).await?.connection.unwrap_or_default())
+}
+
+/// The link to another page about the same connection.
+fn page(visit: &Visit, path: &str) -> String {
+    let (connector, user) = (visit.param("connector"), visit.param("user"));
+    visit.link(path, &[("connector", connector), ("user", user)])
+}
+
+pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
+    let connection = get(&visit).await?;
+    let back = format!("Connector {}", connection.connector);
+    let mut sheet = Sheet::new(visit.live_frame(connection.user.as_str()))
+        .back(show::page(&visit, &connection.connector), back);
+    let state = show::state(&connection);
+    let new_link = match connection.verdict() {
+        v1::Verdict::NeedsReauthorization => Button::main,
+        _ => Button::new,
+    };
+    let new_link = new_link("New link", page(&visit, "/connector/link"));
+    sheet.offer(visit.may::<v1::CreateLinkRequest>(), new_link);
+    let mint = Button::new("Mint now …", page(&visit, "/connection/rotate"));
+    sheet.offer(visit.may::<v1::RotateConnectionRequest>(), mint);
+    let audit = Button::new("Audit trail", link("/audit", &[("q", &connection.id)]));
+    sheet.offer(visit.may_audit(), audit);
+    let delete = Button::danger("Delete …", page(&visit, "/connection/delete"));
+    sheet.offer(visit.may::<v1::DeleteConnectionRequest>(), delete);
+    if !connection.cause.is_empty() {
+        let cause = Cell::new(connection.cause.as_str(), state.tone());
+        sheet.notices.push(cause);
+    }
+    sheet.state = Some(state);
+    let dates = visit.calendar();
+    let when = |at: Option<u64>| at.map(|at| dates.when(at)).unwrap_or_default();
+    sheet.field("connected", dates.when(connection.connected_at_ms));
+    sheet.field("last mint", when(connection.last_mint_at_ms));
+    sheet.field("next mint if idle", when(connection.due_at_ms));
+    sheet.field("login ends", when(connection.login_expires_at_ms));
+    sheet.field("generation", connection.generation.to_string());
+    for (name, value) in &connection.config {
+        sheet.field(name, value.as_str());
+    }
+    Ok(html(&sheet))
+}
+
+pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
+    let connection = get(&visit).await?;
+    let title = format!("Mint a token for {} now?", connection.user);
+    let back = page(&visit, "/connection");
+    let form = Form::new::<v1::RotateConnectionRequest>(&visit, title, "Mint now", back);
+    Ok(form.about("The result shows whether the grant still works."))
+}
+
+pub(super) async fn rotate(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let request = v1::RotateConnectionRequest {
+        workspace: visit.workspace.to_string(),
+        connector: visit.param("connector").to_owned(),
+        user: visit.param("user").to_owned(),
+        wait_ms: MINT_WAIT_MS,
+    };
+    let note = match visit.call(request).await?.outcome() {
+        Outcome::Minted => "Minted a new token.",
+        Outcome::Failed => "The mint failed.",
+        Outcome::Due | Outcome::Unspecified => "The mint has not ended yet. This page follows.",
+    };
+    Ok(Done::Page(page(&visit, "/connection"), note.to_owned()))
+}
+
+pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
+    let (connection, connector) = (get(&visit).await?, show::get(&visit).await?);
+    let title = format!("Delete the connection of {}?", connection.user);
+    let back = page(&visit, "/connection");
+    let about = match connector.revoke_url.is_empty() {
+        true => {
+            "This destroys the user's grant. The connector has no revocation endpoint, so the issuer is not told."
+        }
+        false => "This destroys the user's grant, and revokes it at the issuer.",
+    };
+    let form = Form::new::<v1::DeleteConnectionRequest>(&visit, title, "Delete connection", back);
+    // A login since the question is another grant.
+    let grant = format!("{} {}", connection.id, connection.connected_at_ms);
+    Ok(form.of(&grant).about(about).destructive())
+}
+
+pub(super) async fn delete(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let (connector, user) = (visit.param("connector"), visit.param("user"));
+    let request = v1::DeleteConnectionRequest {
+        workspace: visit.workspace.to_string(),
+        connector: connector.to_owned(),
+        user: user.to_owned(),
+    };
+    let note = match visit.call(request).await?.revoking {
+        true => format!("Deleted the connection of {user}. Its revocation is running."),
+        false => format!("Deleted the connection of {user}."),
+    };
+    Ok(Done::Page(show::page(&visit, connector), note))
+}

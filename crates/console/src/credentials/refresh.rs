@@ -1,0 +1,160 @@
+//! The forms of a minted credential: its refresh settings, and a mint at once.
+
+use evermint_proto::v1;
+use evermint_proto::v1::replay_policy::Kind as Replay;
+use tonic::Status;
+
+use crate::form::{Done, Form, Rejected, Typed, duration_text};
+use crate::html::field::Field;
+use crate::objects::history_link;
+use crate::visit::Visit;
+
+/// The values of the choice of a replay policy, with their labels.
+const POLICIES: [(Replay, &str, &str); 3] = [
+    (
+        Replay::Strict,
+        "single-use",
+        "Single use: a second use may revoke the grant",
+    ),
+    (Replay::Grace, "grace", "It works for a grace period"),
+    (Replay::Safe, "reusable", "Reusable: it keeps working"),
+];
+
+/// The refresh of the page's credential; `None` for a static one.
+pub(super) async fn status(visit: &Visit) -> Result<Option<v1::RefreshStatus>, Status> {
+    if visit.param("key").is_empty() {
+        return Err(Status::invalid_argument("the link names no credential"));
+    }
+    let request = v1::GetRefreshStatusRequest {
+        workspace: visit.workspace.to_string(),
+        provider: visit.param("provider").to_owned(),
+        credential_key: visit.param("key").to_owned(),
+        consistent: false,
+    };
+    Ok(visit.call(request).await?.refreshes.into_iter().next())
+}
+
+fn history(visit: &Visit) -> String {
+    history_link(
+        &visit.workspace,
+        visit.param("provider"),
+        visit.param("key"),
+    )
+}
+
+pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
+    let is_static = || Status::failed_precondition("a static credential has no refresh settings");
+    let status = status(&visit).await?.ok_or_else(is_static)?;
+    let title = format!(
+        "Refresh settings of {}/{}",
+        status.provider, status.credential_key
+    );
+    let time = |name: &str, label: &str, ms: Option<u64>, hint: &str| {
+        // The API has no way to remove a time that is set.
+        let field = Field::text(name, label).required(ms.is_some());
+        field.value(duration_text(ms)).hint(hint)
+    };
+    let has_scopes = !status.scopes.is_empty();
+    let mut form = Form::new::<v1::ConfigureRefreshRequest>(&visit, title, "Save", history(&visit))
+        .of(&status.provider_created_at_ms.to_string())
+        .about("The grant and the secrets stay as they are. Write times as 30s, 10m or 1h30m.")
+        .field(time(
+            "refresh_before_ms",
+            "Refresh before expiry",
+            status.refresh_before_ms,
+            "How long before its expiry a token is replaced. By default, it follows from the lifetime.",
+        ))
+        .field(time(
+            "not_before_ms",
+            "Keep a token at least",
+            status.not_before_ms,
+            "For issuers that refuse early refreshes.",
+        ))
+        .field(time(
+            "max_lifetime_ms",
+            "Maximum token lifetime",
+            status.max_lifetime_ms,
+            "Applies if the issuer grants more.",
+        ))
+        .field(
+            Field::text("scopes", "Scopes")
+                .value(status.scopes.join(" "))
+                .required(has_scopes)
+                .hint("Requested in each mint, separated by spaces. Scopes that a login did not grant need a new login."),
+        );
+    let strategy = status.strategy.parse::<evermint_core::strategy::Strategy>();
+    if strategy.is_ok_and(|strategy| strategy.consumes_material()) {
+        let replay = status.replay.unwrap_or_default();
+        let chosen = POLICIES.iter().find(|(kind, ..)| *kind == replay.kind());
+        let options = POLICIES.map(|(_, value, label)| (value, label));
+        let grace = Some(replay.grace_ms).filter(|ms| *ms > 0);
+        form = form
+            .field(
+                Field::choice("replay", "A refresh token that was used before", &options)
+                    .value(chosen.unwrap_or(&POLICIES[0]).1)
+                    .hint("The issuer's rule. A wrong one can end the grant after a lost answer."),
+            )
+            .field(Field::text("replay.grace_ms", "Grace period").value(duration_text(grace)));
+    }
+    Ok(form)
+}
+
+/// Sends only what has changed: the stored refresh completes the request.
+pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let changed = |name| match typed.is_changed(name) {
+        true => typed.millis(name),
+        false => Ok(None),
+    };
+    let mut request = v1::ConfigureRefreshRequest {
+        refresh_before_ms: changed("refresh_before_ms")?,
+        not_before_ms: changed("not_before_ms")?,
+        max_lifetime_ms: changed("max_lifetime_ms")?,
+        ..Default::default()
+    };
+    if typed.is_changed("scopes") {
+        request.scopes = typed.scopes();
+    }
+    if typed.is_changed("replay") || typed.is_changed("replay.grace_ms") {
+        let mut policies = POLICIES.iter();
+        let chosen = policies.find(|(_, value, _)| *value == typed.get("replay"));
+        let (kind, ..) = chosen.ok_or_else(|| Rejected::field("replay", "is not in the list"))?;
+        let grace = typed.millis("replay.grace_ms")?;
+        request.replay = Some(v1::ReplayPolicy {
+            kind: (*kind).into(),
+            grace_ms: grace.filter(|_| *kind == Replay::Grace).unwrap_or(0),
+        });
+    }
+    if request == v1::ConfigureRefreshRequest::default() {
+        return Ok(Done::Page(history(&visit), "Nothing has changed.".into()));
+    }
+    request.workspace = visit.workspace.to_string();
+    request.provider = visit.param("provider").to_owned();
+    request.credential_key = visit.param("key").to_owned();
+    let status = visit.call(request).await?.status;
+    let note = match status.is_some_and(|status| status.on_trial) {
+        true => "Saved. The settings apply if the next mint succeeds with them.",
+        false => "Saved the refresh settings.",
+    };
+    Ok(Done::Page(history(&visit), note.into()))
+}
+
+pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
+    let title = format!(
+        "Mint {}/{} now?",
+        visit.param("provider"),
+        visit.param("key")
+    );
+    let form = Form::new::<v1::RotateCredentialRequest>(&visit, title, "Mint now", history(&visit));
+    Ok(form.about("All sandboxes get the new token. The old one stays valid until it expires."))
+}
+
+pub(super) async fn rotate(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let request = v1::RotateCredentialRequest {
+        workspace: visit.workspace.to_string(),
+        provider: visit.param("provider").to_owned(),
+        credential_key: visit.param("key").to_owned(),
+        ..Default::default()
+    };
+    visit.call(request).await?;
+    Ok(Done::Page(history(&visit), "Requested a mint.".into()))
+}

@@ -1,0 +1,165 @@
+//! The page of a form.
+
+use std::collections::BTreeMap;
+
+use askama::Template;
+use evermint_core::cluster_ca::sha256;
+use evermint_core::field::FieldError;
+use evermint_proto::Method;
+
+use super::typed::Rejected;
+use crate::html::Frame;
+use crate::html::field::{Field, Kind};
+use crate::html::sheet::Group;
+use crate::visit::Visit;
+
+#[derive(Template)]
+#[template(path = "form.html")]
+pub(crate) struct Form {
+    frame: Frame,
+    /// The URL to which it is sent.
+    action: String,
+    /// The page of "Cancel".
+    back: String,
+    /// Paragraphs before the fields.
+    about: Vec<String>,
+    /// The parameters of the page, if the user can select the workspace.
+    switch: Vec<Field>,
+    /// Links to other forms for the same purpose.
+    pub(crate) groups: Vec<Group>,
+    pub(crate) fields: Vec<Field>,
+    submit: &'static str,
+    is_destructive: bool,
+    pub(super) problem: String,
+    /// Whether the user has the role for it.
+    pub(super) is_allowed: bool,
+    /// The id of the object that it changes.
+    object: Option<String>,
+    /// See [`basis`](Self::basis).
+    pub(super) basis: String,
+}
+
+impl Form {
+    /// A form that sends the request `M` with the button `submit`.
+    pub(crate) fn new<M: Method>(
+        visit: &Visit,
+        title: impl Into<String>,
+        submit: &'static str,
+        back: impl Into<String>,
+    ) -> Self {
+        Self {
+            frame: visit.frame(title),
+            action: visit.with(&[]),
+            back: back.into(),
+            about: Vec::new(),
+            switch: Vec::new(),
+            groups: Vec::new(),
+            fields: Vec::new(),
+            submit,
+            is_destructive: false,
+            problem: String::new(),
+            is_allowed: visit.may::<M>(),
+            object: None,
+            basis: String::new(),
+        }
+    }
+
+    pub(crate) fn about(mut self, paragraph: impl Into<String>) -> Self {
+        self.about.push(paragraph.into());
+        self
+    }
+
+    pub(crate) fn field(mut self, field: Field) -> Self {
+        self.fields.push(field);
+        self
+    }
+
+    pub(crate) fn destructive(mut self) -> Self {
+        self.is_destructive = true;
+        self
+    }
+
+    /// Refuses the form if, since it was shown, another object has got the name or the values of its fields have changed.
+    pub(crate) fn of(mut self, id: &str) -> Self {
+        self.object = Some(id.to_owned());
+        self
+    }
+
+    /// Lets the user select the workspace.
+    pub(crate) fn anywhere(mut self, visit: &Visit) -> Self {
+        let others = visit.query.iter().filter(|(name, _)| *name != "workspace");
+        self.switch = others.map(|(k, v)| Field::hidden(k, v)).collect();
+        let workspace = Field::text("workspace", "Workspace").value(visit.workspace.as_str());
+        self.switch.push(workspace);
+        self
+    }
+
+    /// Sets the digest of what the user sees of the object; empty without one.
+    pub(super) fn with_basis(mut self) -> Self {
+        if let Some(id) = &self.object {
+            let values: Vec<&str> = self.fields.iter().map(|f| f.value.as_str()).collect();
+            self.basis = digest(&[id.as_bytes(), values.join("\0").as_bytes()]);
+        }
+        self
+    }
+
+    /// Shows these values in place of the initial ones.
+    pub(super) fn fill(&mut self, values: &BTreeMap<String, String>) {
+        for field in self.fields.iter_mut().filter(|field| !field.is_secret()) {
+            field.value = values.get(&field.name).cloned().unwrap_or_default();
+        }
+    }
+
+    /// Shows each problem at its field, and the others above all fields.
+    pub(super) fn reject(&mut self, rejected: Rejected) {
+        let mut problems = Vec::new();
+        for error in &rejected.fields {
+            let Some(field) = self.fields.iter_mut().find(|field| is_about(error, field)) else {
+                problems.push(error.to_string());
+                continue;
+            };
+            if is_misplaced_secret(error) {
+                field.value.clear();
+            }
+            field.problem = format!("{} {}", field.label, error.problem);
+            problems.push(field.problem.clone());
+        }
+        self.problem = match problems.is_empty() {
+            true => rejected.message,
+            false => problems.join("; "),
+        };
+    }
+
+    fn has_rare_fields(&self) -> bool {
+        self.fields.iter().any(|field| field.is_rare)
+    }
+
+    fn has_secrets(&self) -> bool {
+        self.fields.iter().any(Field::is_secret)
+    }
+}
+
+/// Whether an error such as one of `name`, `scopes[1]` or `material["client_id"]` is about this field.
+fn is_about(error: &FieldError, field: &Field) -> bool {
+    let whole = error.field.as_str();
+    let key = whole.split('"').nth(1);
+    field.name == whole
+        || whole.split('[').next() == Some(field.name.as_str())
+        || key.is_some_and(|key| {
+            field
+                .name
+                .split_once('.')
+                .is_some_and(|(_, own)| own == key)
+        })
+}
+
+/// Whether the API has found a secret in a field that is not for secrets.
+fn is_misplaced_secret(error: &FieldError) -> bool {
+    error.problem.contains("give it as a credential")
+}
+
+/// SHA-256 of several texts, in hex.
+pub(super) fn digest(parts: &[&[u8]]) -> String {
+    let parts: Vec<u8> = parts.iter().flat_map(|part| sha256(part)).collect();
+    sha256(&parts).map(|byte| format!("{byte:02x}")).concat()
+}

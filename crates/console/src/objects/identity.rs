@@ -1,0 +1,35 @@
+//! The identity tokens of a platform, with which a sandbox or a client logs in.
+
+use evermint_proto::v1;
+
+use crate::form::{Rejected, Typed};
+use crate::html::field::Field;
+
+pub(crate) fn fields() -> [Field; 3] {
+    [
+        Field::text("identity.issuer", "Issuer of identity tokens").hint(
+            "For a login with the token of Kubernetes or a CI system, without a stored secret.",
+        ),
+        Field::text("identity.audience", "Audience of identity tokens"),
+        Field::lines("identity.claims", "Claims of identity tokens")
+            .hint("NAME=VALUE in each line. A * at the end matches any rest."),
+    ]
+    .map(|field| field.rare(true))
+}
+
+/// `None` if all fields are empty.
+pub(crate) fn read(typed: &Typed) -> Result<Option<v1::IdentityLogin>, Rejected> {
+    let login = v1::IdentityLogin {
+        issuer: typed.text("identity.issuer"),
+        audience: typed.text("identity.audience"),
+        claims: typed.pairs("identity.claims")?,
+        require_workspace: false,
+    };
+    Ok(Some(login).filter(|login| *login != v1::IdentityLogin::default()))
+}
+
+pub(crate) fn text(login: &v1::IdentityLogin) -> String {
+    let claims = login.claims.iter().map(|(k, v)| format!("{k}={v}"));
+    let claims = claims.collect::<Vec<_>>().join(", ");
+    format!("identity token of {}: {claims}", login.issuer)
+}

@@ -1,0 +1,107 @@
+//! Changes and deletes a provider.
+
+use evermint_core::profile::catalog::CatalogEntry;
+use evermint_proto::v1;
+use tonic::Status;
+
+use super::show;
+use crate::form::{Done, Form, Rejected, Typed, pairs_text};
+use crate::html::field::Field;
+use crate::objects::profiles;
+use crate::visit::Visit;
+
+async fn refreshes(visit: &Visit) -> Result<Vec<v1::RefreshStatus>, Status> {
+    let request = v1::GetRefreshStatusRequest {
+        workspace: visit.workspace.to_string(),
+        provider: visit.param("provider").to_owned(),
+        ..Default::default()
+    };
+    Ok(visit.call(request).await?.refreshes)
+}
+
+pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
+    let provider = show::get(&visit).await?;
+    let refreshes = refreshes(&visit).await?;
+    let found = profiles::find(&visit, &provider.r#type).ok();
+    let profile = found.as_ref().map(CatalogEntry::profile);
+    let title = format!("Settings of {}", provider.name);
+    let back = show::page(&visit, &provider.name);
+    let mut form = Form::new::<v1::UpdateProviderRequest>(&visit, title, "Save", back)
+        .of(&provider.id)
+        .about("An empty secret stays as it is. Settings and labels need the role editor.");
+    for credential in provider.credentials.iter().filter(|c| !c.refreshed) {
+        let label = format!("New value of {}", credential.key);
+        form.fields.push(Field::secret(&credential.key, label));
+    }
+    for status in &refreshes {
+        let spec = status.strategy.parse().ok();
+        let spec = spec.and_then(|strategy| profile?.refresh_spec(None, strategy));
+        let declared = spec.iter().flat_map(|spec| &spec.material);
+        for material in declared.filter(|m| m.secret) {
+            let field = Field::secret(&material.name, format!("New {}", material.name));
+            let field = field.hint(material.description.as_str());
+            if form.fields.iter().all(|other| other.name != field.name) {
+                let is_stored = status.material.contains(&material.name);
+                form.fields.push(field.rare(!is_stored));
+            }
+        }
+    }
+    form.fields
+        .extend(profiles::settings(profile, &provider.config));
+    let labels = Field::lines("labels", "Labels").value(pairs_text(&provider.labels));
+    let labels = labels.hint("NAME=VALUE in each line. Clients can select providers by them.");
+    Ok(form.field(labels.rare(provider.labels.is_empty())))
+}
+
+pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("provider");
+    let (labels, delete_labels) = typed.pair_changes("labels")?;
+    let request = v1::UpdateProviderRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+        config: typed.given("config"),
+        delete_config: typed.emptied("config"),
+        credentials: profiles::secrets(&typed),
+        labels,
+        delete_labels,
+        ..Default::default()
+    };
+    let note = match visit.call(request).await?.known_refresh_token {
+        true => "Saved. The credential knew this refresh token, so its grant stays.",
+        false => "Saved.",
+    };
+    Ok(Done::Page(show::page(&visit, name), note.to_owned()))
+}
+
+pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
+    let provider = show::get(&visit).await?;
+    let refreshes = refreshes(&visit).await?;
+    let title = format!("Delete provider {}?", provider.name);
+    let back = show::page(&visit, &provider.name);
+    let mut form = Form::new::<v1::DeleteProviderRequest>(&visit, title, "Delete provider", back)
+        .of(&provider.id)
+        .about("This destroys its credentials and their secrets. It cannot be undone.")
+        .destructive();
+    if refreshes.iter().any(|status| !status.revoke_url.is_empty()) {
+        let revoke = Field::check("revoke", "Also revoke its grant at the issuer");
+        form.fields.push(revoke);
+    }
+    Ok(form)
+}
+
+pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("provider");
+    let request = v1::DeleteProviderRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+        revoke: typed.is_on("revoke"),
+    };
+    visit.call(request).await?;
+    let note = match typed.is_on("revoke") {
+        true => {
+            format!("Deleted provider {name}. The audit trail shows the end of its revocation.")
+        }
+        false => format!("Deleted provider {name}."),
+    };
+    Ok(Done::Page("/providers".to_owned(), note))
+}

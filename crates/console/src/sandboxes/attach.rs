@@ -1,0 +1,122 @@
+//! Attaches a provider to a sandbox, changes the terms, and detaches it.
+
+use evermint_proto::v1;
+use tonic::Status;
+
+use super::forms::about;
+use super::show;
+use crate::form::{Done, Form, Rejected, Typed, pairs_text};
+use crate::html::field::Field;
+use crate::objects::{name_field, provider_names};
+use crate::visit::Visit;
+
+const ACCESS: [(&str, &str); 4] = [
+    ("", "All methods, or only the allowed requests below"),
+    ("read-only", "read-only"),
+    ("read-write", "read-write"),
+    ("full", "full"),
+];
+
+/// With the parameter `provider`, it changes the terms of that provider.
+pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
+    let provider = visit.param("provider");
+    let title = |name: &str| match provider {
+        "" => format!("Attach to sandbox {name}"),
+        provider => format!("{provider} in sandbox {name}"),
+    };
+    let submit = if provider.is_empty() {
+        "Attach"
+    } else {
+        "Save"
+    };
+    let (mut form, sandbox) = about::<v1::SetAttachmentRequest>(&visit, title, submit).await?;
+    if provider.is_empty() {
+        let mut names = provider_names(&visit, |provider| provider.user().is_none());
+        names.retain(|name| !sandbox.providers.contains(name));
+        form = form.field(name_field("provider", "Provider or connector", names).required(true));
+    } else if !sandbox.providers.iter().any(|name| name == provider) {
+        return Err(Status::not_found("this provider is not attached"));
+    }
+    let mut terms = sandbox.attachments.into_iter();
+    let terms = terms.find(|a| a.provider == provider).unwrap_or_default();
+    Ok(form
+        .field(
+            Field::lines("attachment.narrow", "Narrow the token")
+                .value(pairs_text(&terms.narrow))
+                .hint("KEY=VALUE in each line, such as repositories=api. The issuer enforces it."),
+        )
+        .field(
+            Field::choice("attachment.access", "Access", &ACCESS)
+                .value(terms.access)
+                .hint("The agent enforces it."),
+        )
+        .field(
+            Field::lines("attachment.rules", "Allowed requests")
+                .value(terms.rules.join("\n"))
+                .hint("One in each line, such as POST /v1/search/**."),
+        )
+        .field(
+            Field::lines("attachment.deny_rules", "Denied requests")
+                .value(terms.deny_rules.join("\n"))
+                .rare(terms.deny_rules.is_empty()),
+        )
+        .field(
+            Field::lines("attachment.variables", "Renamed variables")
+                .value(pairs_text(&terms.variables))
+                .hint("OLD=NEW in each line, such as GITHUB_TOKEN=WORK_TOKEN.")
+                .rare(terms.variables.is_empty()),
+        ))
+}
+
+pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let sandbox = show::get(&visit).await?;
+    let provider = match visit.param("provider") {
+        // The request would replace terms that the user has not seen.
+        "" if sandbox.providers.contains(&typed.text("provider")) => {
+            return Err(Rejected::field("provider", "is attached already"));
+        }
+        "" => typed.get("provider"),
+        provider => provider,
+    };
+    let attachment = v1::Attachment {
+        provider: provider.to_owned(),
+        narrow: typed.pairs("attachment.narrow")?,
+        variables: typed.pairs("attachment.variables")?,
+        access: typed.text("attachment.access"),
+        rules: typed.lines("attachment.rules"),
+        deny_rules: typed.lines("attachment.deny_rules"),
+        derived: None,
+    };
+    let request = v1::SetAttachmentRequest {
+        workspace: visit.workspace.to_string(),
+        sandbox: sandbox.name.clone(),
+        attachment: Some(attachment),
+        expected_version: Some(sandbox.version),
+        wait_ms: 0,
+    };
+    let note = match visit.call(request).await?.attached {
+        true => format!("Attached {provider}."),
+        false => format!("Saved the terms of {provider}."),
+    };
+    Ok(Done::Page(show::page(&visit, &sandbox.name), note))
+}
+
+pub(super) async fn ask_detach(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Detach {} from sandbox {name}?", visit.param("provider"));
+    let (form, _) = about::<v1::DetachProviderRequest>(&visit, title, "Detach").await?;
+    let about = "The sandbox loses the credentials of this provider at once, and its terms.";
+    Ok(form.about(about).destructive())
+}
+
+pub(super) async fn detach(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let (sandbox, provider) = (visit.param("sandbox"), visit.param("provider"));
+    let request = v1::DetachProviderRequest {
+        workspace: visit.workspace.to_string(),
+        sandbox: sandbox.to_owned(),
+        provider: provider.to_owned(),
+        expected_version: None,
+    };
+    visit.call(request).await?;
+    let note = format!("Detached {provider}.");
+    Ok(Done::Page(show::page(&visit, sandbox), note))
+}

@@ -1,0 +1,130 @@
+//! Creates and deletes a sandbox, and issues and revokes its tokens.
+
+use evermint_core::secret::Secret;
+use evermint_proto::v1;
+use evermint_report::page::absolute;
+use tonic::Status;
+
+use super::show;
+use crate::form::{Done, Form, NewSecret, Rejected, Typed};
+use crate::html::field::Field;
+use crate::objects::{identity, names_field, new_name, provider_names};
+use crate::visit::Visit;
+
+pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
+    let providers = provider_names(&visit, |provider| provider.user().is_none());
+    let mut form = Form::new::<v1::CreateSandboxRequest>(
+        &visit,
+        "New sandbox",
+        "Create sandbox",
+        "/sandboxes",
+    )
+    .anywhere(&visit)
+    .field(new_name())
+    .field(names_field(
+        "providers",
+        "Providers and connectors",
+        providers,
+    ))
+    .field(
+        Field::text("user", "User")
+            .hint("Needed for connectors: the sandbox gets the tokens of this user."),
+    )
+    .field(
+        Field::text("ttl_ms", "Time to live")
+            .hint("Such as 2h. Without it, the sandbox stays until it is deleted."),
+    );
+    form.fields.extend(identity::fields());
+    Ok(form)
+}
+
+pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = typed.get("name");
+    let request = v1::CreateSandboxRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+        providers: typed.words("providers"),
+        identity: identity::read(&typed)?,
+        ttl_ms: typed.millis("ttl_ms")?,
+        user: typed.text("user"),
+    };
+    visit.call(request).await?;
+    let note = format!("Created sandbox {name}.");
+    Ok(Done::Page(show::page(&visit, name), note))
+}
+
+/// A form about the sandbox of the page. `title` gets its name.
+pub(super) async fn about<M: evermint_proto::Method>(
+    visit: &Visit,
+    title: impl FnOnce(&str) -> String,
+    submit: &'static str,
+) -> Result<(Form, v1::Sandbox), Status> {
+    let sandbox = show::get(visit).await?;
+    let back = show::page(visit, &sandbox.name);
+    let form = Form::new::<M>(visit, title(&sandbox.name), submit, back);
+    Ok((form.of(&sandbox.id), sandbox))
+}
+
+pub(super) async fn ask_token(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("New token for sandbox {name}");
+    let (form, _) = about::<v1::IssueSandboxTokenRequest>(&visit, title, "Create token").await?;
+    let lifetime = Field::text("lifetime_secs", "Lifetime").placeholder("1h");
+    let about = "The agent logs in with this token, and renews it. Other tokens stay valid.";
+    Ok(form.about(about).field(lifetime.hint("At most 24h.")))
+}
+
+pub(super) async fn token(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("sandbox");
+    let request = v1::IssueSandboxTokenRequest {
+        workspace: visit.workspace.to_string(),
+        sandbox: name.to_owned(),
+        lifetime_secs: typed.millis("lifetime_secs")?.unwrap_or(0).div_ceil(1_000),
+        ..Default::default()
+    };
+    let issued = visit.call(request).await?;
+    Ok(Done::Secret(NewSecret {
+        title: format!("Token of sandbox {name}"),
+        advice: "Save it in a file for `evermint agent --sandbox-token-file`.".to_owned(),
+        fields: vec![("expires", absolute(issued.expires_at_ms))],
+        label: "Token",
+        secret: Secret::from(issued.token),
+        next: show::page(&visit, name),
+    }))
+}
+
+pub(super) async fn ask_revoke(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Revoke all tokens of sandbox {name}?");
+    let (form, _) = about::<v1::RevokeSandboxTokensRequest>(&visit, title, "Revoke tokens").await?;
+    let about = "Its running agents get no more credentials until they have a new token.";
+    Ok(form.about(about).destructive())
+}
+
+pub(super) async fn revoke(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("sandbox");
+    let request = v1::RevokeSandboxTokensRequest {
+        workspace: visit.workspace.to_string(),
+        sandbox: name.to_owned(),
+    };
+    visit.call(request).await?;
+    let note = format!("Revoked all tokens of sandbox {name}.");
+    Ok(Done::Page(show::page(&visit, name), note))
+}
+
+pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
+    let title = |name: &str| format!("Delete sandbox {name}?");
+    let (form, _) = about::<v1::DeleteSandboxRequest>(&visit, title, "Delete sandbox").await?;
+    let about =
+        "Its agents get no more credentials, and its narrowed tokens end. Its providers stay.";
+    Ok(form.about(about).destructive())
+}
+
+pub(super) async fn delete(visit: Visit, _: Typed) -> Result<Done, Rejected> {
+    let name = visit.param("sandbox");
+    let request = v1::DeleteSandboxRequest {
+        workspace: visit.workspace.to_string(),
+        name: name.to_owned(),
+    };
+    visit.call(request).await?;
+    let note = format!("Deleted sandbox {name}.");
+    Ok(Done::Page("/sandboxes".to_owned(), note))
+}

@@ -1,0 +1,239 @@
+//! One request of a user who is signed in.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use axum::extract::{ConnectInfo, FromRequestParts};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use axum::http::uri::PathAndQuery;
+use axum::response::{IntoResponse, Redirect, Response};
+use evermint_core::id::Workspace;
+use evermint_core::port::StateView;
+use evermint_gateway::{Caller, LocalChannel, LocalClient, LocalLogin};
+use evermint_proto::{Method, v1};
+use evermint_report::page::{Cell, Page, Tone};
+use tonic::client::Grpc;
+use tonic::{Code, Request, Status};
+use tonic_prost::ProstCodec;
+
+use crate::html::sheet::Sheet;
+use crate::html::{Frame, Section, clock, html, link, link_in};
+use crate::site::{Scheme, Site, openid};
+
+/// The user, and the page that the user asks for.
+#[derive(Clone)]
+pub(crate) struct Visit {
+    pub(crate) site: Site,
+    pub(crate) view: Arc<dyn StateView>,
+    pub(crate) caller: Caller,
+    /// The workspace of the query, or the default one.
+    pub(crate) workspace: Workspace,
+    pub(crate) path: String,
+    pub(crate) query: BTreeMap<String, String>,
+    /// The URL of the console, without a path.
+    pub(crate) origin: String,
+    api: LocalChannel,
+}
+
+impl FromRequestParts<Site> for Visit {
+    type Rejection = Refusal;
+
+    async fn from_request_parts(request: &mut Parts, site: &Site) -> Result<Self, Refusal> {
+        Self::new(request, site).await
+    }
+}
+
+impl Visit {
+    pub(crate) async fn new(request: &Parts, site: &Site) -> Result<Self, Refusal> {
+        let address = request.extensions.get::<ConnectInfo<SocketAddr>>();
+        let unknown = || Status::internal("the address of the browser is unknown");
+        let client = LocalClient {
+            address: address.ok_or_else(unknown)?.0,
+            login: site.sessions.login(&request.headers),
+        };
+        let replica = site.replica()?;
+        let caller = match replica.api.identify(&client).await {
+            Ok(Caller::Anyone) if site.scheme == Scheme::Https => {
+                let problem = "this replica has no login, so its console answers on localhost only";
+                return Err(Status::permission_denied(problem).into());
+            }
+            Ok(caller) => caller,
+            Err(status) if status.code() == Code::Unauthenticated => {
+                let page = match client.login {
+                    // The provider usually still has the user's session, and redirects the browser back at once.
+                    Some(LocalLogin::User(_)) => openid::START,
+                    Some(LocalLogin::Header(_)) | None => "/login",
+                };
+                let to = request.uri.path_and_query().map_or("/", |to| to.as_str());
+                return Err(Refusal::Login((page, to.to_owned())));
+            }
+            Err(status) => return Err(status.into()),
+        };
+        let query = request.uri.query().unwrap_or_default().as_bytes();
+        let query: BTreeMap<_, _> = url::form_urlencoded::parse(query).into_owned().collect();
+        let workspace = match query.get("workspace").map_or("", |name| name.trim()) {
+            "" => Workspace::default_workspace(),
+            name => name
+                .parse()
+                .map_err(|error| Status::invalid_argument(format!("workspace: {error}")))?,
+        };
+        Ok(Self {
+            site: Arc::clone(site),
+            view: Arc::clone(&replica.view),
+            caller,
+            workspace,
+            path: request.uri.path().to_owned(),
+            query,
+            origin: site.scheme.origin(&request.headers),
+            api: replica.api.connect(client)?,
+        })
+    }
+
+    /// Calls the API as the user.
+    pub(crate) async fn call<M: Method>(&self, request: M) -> Result<M::Response, Status> {
+        call(self.api.clone(), request).await
+    }
+
+    /// Whether the user may call the method of the request `M` in the workspace of the page.
+    pub(crate) fn may<M: Method>(&self) -> bool {
+        self.caller.may(M::PATH, Some(&self.workspace))
+    }
+
+    pub(crate) fn may_audit(&self) -> bool {
+        self.caller.may(v1::ListAuditRequest::PATH, None)
+    }
+
+    /// A workspace in which the user may call the method of the request `M`; the default one if possible.
+    pub(crate) fn workspace_for<M: Method>(&self) -> Option<Workspace> {
+        let mut all = vec![Workspace::default_workspace()];
+        if let Caller::Operator(operator) = &self.caller {
+            all.extend(operator.roles.workspaces().cloned());
+        }
+        all.into_iter()
+            .find(|workspace| self.caller.may(M::PATH, Some(workspace)))
+    }
+
+    /// A parameter of the query; empty if it is missing.
+    pub(crate) fn param(&self, name: &str) -> &str {
+        self.query.get(name).map_or("", String::as_str)
+    }
+
+    /// The link to a page about the workspace of this one.
+    pub(crate) fn link(&self, path: &str, query: &[(&str, &str)]) -> String {
+        link_in(&self.workspace, path, query)
+    }
+
+    /// The link to this page with other parameters. An empty value removes one.
+    pub(crate) fn with(&self, changes: &[(&str, &str)]) -> String {
+        let mut query: BTreeMap<&str, &str> = BTreeMap::new();
+        query.extend(self.query.iter().map(|(k, v)| (k.as_str(), v.as_str())));
+        query.extend(changes.iter().copied());
+        query.retain(|name, value| !value.is_empty() && !["done", "draft"].contains(name));
+        link(&self.path, &Vec::from_iter(query))
+    }
+
+    /// Formats times of the state.
+    pub(crate) fn clock(&self) -> Page {
+        clock(self.view.now().0)
+    }
+
+    /// Formats dates of the API.
+    pub(crate) fn calendar(&self) -> Page {
+        clock(self.view.state().date(self.view.now()).0)
+    }
+
+    /// The frame of a page that stays as it is.
+    pub(crate) fn frame(&self, title: impl Into<String>) -> Frame {
+        let sections = Section::ALL.into_iter();
+        let sections = sections.filter(|s| s.path != "/audit" || self.may_audit());
+        let current = Section::of(&self.path);
+        Frame {
+            user: match &self.caller {
+                Caller::Anyone => None,
+                caller => Some(caller.to_string()),
+            },
+            sections: sections.map(|s| (s, current == Some(s))).collect(),
+            note: self.site.forms.notes.get(self.param("done")),
+            ..Frame::bare(title)
+        }
+    }
+
+    /// The frame of a page that follows changes.
+    pub(crate) fn live_frame(&self, title: impl Into<String>) -> Frame {
+        Frame {
+            is_live: true,
+            ..self.frame(title)
+        }
+    }
+
+    /// Renders a page whose time grows with the state, on a thread that may block.
+    pub(crate) async fn scan(
+        self,
+        page: impl FnOnce(&Self) -> Response + Send + 'static,
+    ) -> Result<Response, Refusal> {
+        let page = tokio::task::spawn_blocking(move || page(&self)).await;
+        let failed = |_| Status::internal("the search failed; see the log of the replica");
+        Ok(page.map_err(failed)?)
+    }
+}
+
+pub(crate) async fn call<M: Method>(api: LocalChannel, request: M) -> Result<M::Response, Status> {
+    let mut grpc = Grpc::new(api);
+    let ready = grpc.ready().await;
+    ready.map_err(|error| Status::unknown(error.to_string()))?;
+    let path = PathAndQuery::from_static(M::PATH);
+    let codec = ProstCodec::<M, M::Response>::default();
+    let response = grpc.unary(Request::new(request), path, codec).await?;
+    Ok(response.into_inner())
+}
+
+/// A request that gets no page of its own.
+pub(crate) enum Refusal {
+    /// The user has to log in at the first path, and then returns to the second.
+    Login((&'static str, String)),
+    /// The page says why.
+    Status(Status),
+}
+
+impl From<Status> for Refusal {
+    fn from(status: Status) -> Self {
+        Self::Status(status)
+    }
+}
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        let status = match self {
+            Self::Login((page, to)) => {
+                return Redirect::to(&link(page, &[("to", &to)])).into_response();
+            }
+            Self::Status(status) => status,
+        };
+        if status.code() == Code::Unauthenticated {
+            return Redirect::to("/login").into_response();
+        }
+        let frame = Frame {
+            // Such a page shows its contents as soon as the replica answers.
+            is_live: status.code() == Code::Unavailable,
+            ..Frame::bare("Problem")
+        };
+        let mut page = Sheet::new(frame).back("/", "All credentials");
+        page.notices.push(Cell::new(status.message(), Tone::Bad));
+        (http_status(status.code()), html(&page)).into_response()
+    }
+}
+
+pub(crate) fn http_status(code: Code) -> StatusCode {
+    match code {
+        Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::FailedPrecondition | Code::Aborted | Code::AlreadyExists => StatusCode::CONFLICT,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}
