@@ -12,9 +12,11 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use evermint_console::TlsFiles;
 use evermint_core::port::StateView as _;
 use evermint_gateway::RaftStatus;
 use evermint_minter::HttpMinter;
+use evermint_process::exit::advised;
 use evermint_replica::Node;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -42,6 +44,7 @@ pub(crate) struct Admin {
     address: SocketAddr,
     replica: ObservedSlot,
     console: evermint_console::ReplicaSlot,
+    closed: CancellationToken,
     _open: DropGuard,
 }
 
@@ -77,8 +80,28 @@ impl Admin {
             address,
             replica,
             console,
+            closed: closed.clone(),
             _open: closed.drop_guard(),
         })
+    }
+
+    /// Also serves the console with TLS, for browsers on other hosts.
+    ///
+    /// # Errors
+    /// If the address is in use, or the certificate is invalid.
+    pub(crate) async fn open_console(&self, address: SocketAddr, files: TlsFiles) -> Result<()> {
+        let listener = TcpListener::bind(address).await.map_err(|error| {
+            advised(
+                format!("cannot listen to browsers at {address}: {error}"),
+                "another address with --console-listen, or stop what listens there",
+            )
+        })?;
+        let address = listener.local_addr().context("the console's address")?;
+        let (replica, closed) = (Arc::clone(&self.console), self.closed.clone());
+        evermint_console::serve_tls(listener, files, replica, closed)
+            .context("cannot use the certificate of the console")?;
+        tracing::info!(%address, "serving the console with TLS");
+        Ok(())
     }
 
     pub(crate) fn address(&self) -> SocketAddr {

@@ -5,6 +5,7 @@
 //! flag and `EVERMINT_API_LISTEN` in the environment. Only the file has [`FILE_ONLY`]. `deploy/evermint.toml` repeats
 //! names and defaults for people, and a test compares them.
 
+mod console;
 pub mod export_target;
 pub mod file;
 pub mod former;
@@ -29,24 +30,26 @@ use serde::{Deserialize, Serialize};
 use crate::settings::export_target::ExportTarget;
 
 /// The sections of the file: a key below `[api]` is the setting `api_…`.
-const SECTIONS: [&str; 16] = [
-    "api", "login", "admin", "oidc", "peer", "kek", "memory", "raft", "store", "backup", "audit",
-    "issuers", "exec", "limit", "log", "trace",
+const SECTIONS: [&str; 17] = [
+    "api", "login", "admin", "console", "oidc", "peer", "kek", "memory", "raft", "store", "backup",
+    "audit", "issuers", "exec", "limit", "log", "trace",
 ];
 
 /// Settings that exist only in the file.
 pub const FILE_ONLY: &[&str] = &["cluster", "exec_commands"];
 
 /// Settings of which all or none are given.
-const TOGETHER: [&[&str]; 3] = [
+const TOGETHER: [&[&str]; 4] = [
     &["api_tls_cert", "api_tls_key"],
+    &["console_tls_cert", "console_tls_key"],
     &["oidc_issuer", "oidc_audience"],
     &["peer_tls_ca", "peer_tls_cert", "peer_tls_key"],
 ];
 
 /// Settings that have an effect only with another one.
-const NEEDS: [(&str, &str); 4] = [
+const NEEDS: [(&str, &str); 5] = [
     ("api_client_ca", "api_tls_cert"),
+    ("console_tls_cert", "console_listen"),
     ("oidc_client_id", "oidc_issuer"),
     ("oidc_client_secret_file", "oidc_client_id"),
     ("audit_required", "audit_export"),
@@ -205,6 +208,17 @@ settings! {
     /// names of providers and issuers, and no secrets. Browsers on the same host find the console here.
     #[arg(long, value_name = "IP:PORT", help_heading = "Admin")]
     value admin_listen: SocketAddr = (Ipv4Addr::LOCALHOST, 7445).into();
+
+    /// Address of the console for browsers on other hosts. It always has TLS, and needs the admin token or an OpenID
+    /// provider for logins.
+    #[arg(long, value_name = "IP:PORT", help_heading = "Console")]
+    maybe console_listen: SocketAddr = None;
+    /// Its certificate chain in PEM. Without it, the console has the certificate of the API.
+    #[arg(long, value_name = "FILE", help_heading = "Console")]
+    maybe console_tls_cert: PathBuf = None;
+    /// Its private key in PEM.
+    #[arg(long, value_name = "FILE", help_heading = "Console")]
+    maybe console_tls_key: PathBuf = None;
 
     /// OpenID provider for operators, exactly as in its tokens. The rules for issuers apply.
     #[arg(long, value_name = "URL", help_heading = "OpenID provider")]
@@ -438,6 +452,7 @@ impl Settings {
             }
         }
         self.check_former()?;
+        self.console()?;
         if self.kek_file.is_none()
             && self.kek_command.is_empty()
             && std::env::var_os(self.former.kek_variable()).is_none()

@@ -103,6 +103,9 @@ impl RunningReplica {
         // Before anything is written into the directory.
         evermint_replica::check_format(&settings.data_dir).map_err(|e| explain(e, &settings))?;
         let probes = Admin::start(admin_listener(&settings).await?)?;
+        if let Some((address, files)) = settings.console()? {
+            probes.open_console(address, files).await?;
+        }
         let keyring = keys::keyring(&settings).await?;
         let admin = settings
             .admin_token_file
