@@ -3,5 +3,6 @@
 
 mod calls;
 mod command;
+mod console;
 mod strategies;
 mod traces;

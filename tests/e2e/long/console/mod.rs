@@ -1,5 +1,7 @@
 //! The console in Chromium.
 
+mod work;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
