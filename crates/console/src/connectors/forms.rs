@@ -56,7 +56,7 @@ pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let profile = found.profile();
     let no_login = || Status::failed_precondition("this type has no login for users");
     let spec = login_of(profile).ok_or_else(no_login)?;
-    let title = format!("New connector for {}", profiles::title(profile));
+    let title = format!("New connector: {}", profiles::title(profile));
     let back = visit.link("/connector/catalogue", &[]);
     let mut form = Form::new::<v1::CreateConnectorRequest>(&visit, title, "Create connector", back)
         .anywhere(&visit)

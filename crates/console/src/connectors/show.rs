@@ -135,9 +135,8 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     }
     page.field("workspace", connector.workspace.as_str());
     page.field("type", connector.r#type.as_str());
-    for (name, value) in &connector.public_material {
-        page.field(name, value.as_str());
-    }
+    let client_id = connector.public_material.get("client_id");
+    page.field("client id", client_id.cloned().unwrap_or_default());
     page.field("scopes", connector.scopes.join(" "));
     page.field("redirect URI", connector.redirect_uri.as_str());
     page.field("returns to", connector.return_to.join("\n"));

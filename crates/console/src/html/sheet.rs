@@ -1,4 +1,4 @@
-//! The usual page: a title with buttons, properties, and tables.
+//! The usual page: a title with buttons, tables, and properties.
 
 use askama::Template;
 use evermint_core::id::Workspace;

@@ -102,7 +102,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             "Sandboxes get the value as it is. Nothing refreshes it.".to_owned(),
         ),
     };
-    let title = format!("Add {}", profiles::title(profile));
+    let title = format!("New provider: {}", profiles::title(profile));
     let back = visit.link("/provider/catalogue", &[]);
     let mut form = Form::new::<v1::CreateProviderRequest>(&visit, title, submit, back)
         .anywhere(&visit)

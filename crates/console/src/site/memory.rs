@@ -11,7 +11,7 @@ use super::expiring::Expiring;
 /// Time for which a form that is sent again has no effect.
 const OUTCOME_KEPT: Duration = Duration::from_secs(3_600);
 /// Time for which the page after a form says what was done.
-const NOTE_KEPT: Duration = Duration::from_secs(30);
+const NOTE_KEPT: Duration = Duration::from_secs(600);
 /// Time for the browser to fetch a new secret.
 const SECRET_KEPT: Duration = Duration::from_secs(60);
 /// Time for the login that interrupted a form.

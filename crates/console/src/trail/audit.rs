@@ -66,10 +66,7 @@ pub(crate) async fn search(visit: Visit) -> Result<Response, Refusal> {
         let mut page = Sheet::new(visit.frame("Audit trail"));
         page.tables.push(Table {
             filters: vec![
-                Field::search(
-                    visit.param("q"),
-                    "Words of the object, the caller or the result",
-                ),
+                Field::search(visit.param("q"), "Object, caller or result"),
                 Field::choice("kind", "Kind", &KINDS).value(visit.param("kind")),
                 time("since", "From (UTC)"),
                 time("until", "Before (UTC)"),
@@ -144,6 +141,12 @@ fn row(state: &State, record: &AuditRecord) -> Row {
             };
             let event = Cell::new(format!("revocation {}", end.as_str()), tone);
             (credential(id), event, end.cause().to_owned())
+        }
+        AuditEvent::Change { command, object } if object.contains(" user=") => {
+            let (head, user) = object.split_once(" user=").unwrap_or_default();
+            let (connector, rest) = head.split_once(' ').unwrap_or((head, ""));
+            let name = format!("{connector} of {user}");
+            ((name, None), command.as_str().into(), rest.to_owned())
         }
         AuditEvent::Change { command, object } => {
             let id = object.split_once(':');
