@@ -220,7 +220,10 @@ const scenes = {
     const user = (n) => `u-${String(n).padStart(6, "0")}`;
     for (let first = 0; first < 100_000; first += 500) {
       const imported = Array.from({ length: 500 }, (_, n) => ({ user: user(first + n), refresh_token: `r-${first + n}` }));
-      await post(`${api}/v1/connectors/calendar/connections:import`, { grants: imported });
+      // On a busy machine, a write can time out. An import may be repeated.
+      const store = () => post(`${api}/v1/connectors/calendar/connections:import`, { grants: imported });
+      const again = () => sleep(5_000).then(store);
+      await store().catch(again).catch(again).catch(again);
     }
     const timed = async (what, action, text) => {
       const started = performance.now();
