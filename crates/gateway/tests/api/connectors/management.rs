@@ -88,7 +88,7 @@ async fn a_redirect_selects_the_region_of_one_connection_within_the_bounds_of_th
                 .await,
         );
         let state = w.harness.cluster.committed();
-        let id = confirmed["connection"]["id"]
+        let id: evermint_core::id::ProviderId = confirmed["connection"]["id"]
             .as_str()
             .unwrap()
             .parse()
