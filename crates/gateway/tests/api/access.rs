@@ -111,6 +111,9 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
     if method.path == "/evermint.v1.Clients/CreateClient" {
         text(number("credentials").unwrap(), "x");
     }
+    if method.path == "/evermint.v1.Webhooks/CreateWebhook" {
+        text(number("url").unwrap(), "x");
+    }
     // A grant has a user and a refresh token.
     if let Some(grants) = number("grants") {
         text(grants, "\n\u{1}x\u{12}\u{1}x");

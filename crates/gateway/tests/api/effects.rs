@@ -826,7 +826,7 @@ async fn try_all_acts(api: Api) {
     sandbox_token(&harness, "the-operator", "first").await;
     let tokens = OPERATORS.map(|(claim, _)| signer.sign(&claims(claim)));
     for workspace in WORKSPACES {
-        restore(&harness, workspace).await;
+        Box::pin(restore(&harness, workspace)).await;
     }
     // All combinations in a fixed, mixed order: their number has no factor in common with this prime number.
     let combinations = OPERATORS.len() * ACTS.len() * WORKSPACES.len();
@@ -877,7 +877,7 @@ async fn try_all_acts(api: Api) {
         assert_eq!(effect, expected, "{told}");
         assert_eq!(done.is_ok(), is_allowed, "{told}");
         if changes {
-            restore(&harness, WORKSPACES[place]).await;
+            Box::pin(restore(&harness, WORKSPACES[place])).await;
         }
     }
 }

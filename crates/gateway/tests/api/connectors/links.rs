@@ -482,7 +482,7 @@ async fn an_operator_creates_a_provider_by_a_link_and_logs_in_again() {
         .await
     };
     refused(again(DONE).await, 400, "invalid-argument");
-    for (code, generation) in [("bad", "1"), ("better", "2")] {
+    for (code, generation) in [("bad", 1), ("better", 2)] {
         let link = done(again("https://ops.example/done?x=1").await);
         let (status, body) = confirm(link["url"].as_str().unwrap(), code).await;
         assert_eq!(status.is_success(), code != "bad", "{body}");

@@ -31,10 +31,7 @@ async fn a_connector_takes_its_login_page_and_its_keep_alive_from_the_profile() 
         let created = done(w.admin(Method::POST, "/v1/connectors", body).await);
         assert!(!created.to_string().contains("live-secret"));
         let connector = &created["connector"];
-        assert_eq!(
-            connector["keep_alive_ms"],
-            (days * 86_400_000_u64).to_string()
-        );
+        assert_eq!(connector["keep_alive_ms"], days * 86_400_000_u64);
         assert_eq!(connector["secret_material"], json!(["client_secret"]));
         assert_eq!(
             connector["redirect_uri"],
@@ -144,7 +141,7 @@ async fn connections_are_listed_by_user_and_in_no_list_of_providers() {
             &connector["connections"],
             &connector["needs_reauthorization"]
         ),
-        (&json!("6"), &json!("1"))
+        (&json!(6), &json!(1))
     );
     assert_eq!(get("/v1/providers").await["providers"], json!([]));
     assert_eq!(get("/v1/refreshes").await["refreshes"], json!([]));
