@@ -81,6 +81,9 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
     let denied = http.get(url).basic_auth("nobody", Some("wrong")).send();
     let denied = denied.await.unwrap();
     assert_eq!(denied.status().as_u16(), 401);
+    let mut expected = documented();
+    // It has a series for each connector with users.
+    expected.remove("evermint_connections");
     let all = eventually("all metrics are there", BOUND, async || {
         let mut all = String::new();
         for n in 0..cluster.len() {
@@ -88,11 +91,11 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
             promtool(&["check", "metrics"], &text);
             all.push_str(&text);
         }
-        match metrics(&all) == documented() {
+        match metrics(&all) == expected {
             true => Ok(all),
             false => Err(format!(
                 "{:?}",
-                metrics(&all).symmetric_difference(&documented())
+                metrics(&all).symmetric_difference(&expected)
             )),
         }
     })

@@ -59,7 +59,7 @@ evermint_metrics::metrics! {
         tickets: IntGauge = "evermint_tickets";
         /// Credentials with a refresh, by verdict. `in-doubt` are mints with an unknown outcome.
         credentials: IntGaugeVec = "evermint_credentials", "verdict";
-        /// The connections of a connector's users, by status. An idle one is fresh. No other metric of credentials counts them.
+        /// The connections of a connector's users, by status. An idle one is `fresh`, or `pending` after an import.
         connections: IntGaugeVec = "evermint_connections", "workspace", "connector", "verdict";
         /// Time until the first token of a provider expires; negative if it has. At most 1,000 providers.
         token_remaining: GaugeVec = "evermint_token_remaining_seconds", "workspace", "provider";
