@@ -220,10 +220,12 @@ const scenes = {
     const user = (n) => `u-${String(n).padStart(6, "0")}`;
     for (let first = 0; first < 100_000; first += 500) {
       const imported = Array.from({ length: 500 }, (_, n) => ({ user: user(first + n), refresh_token: `r-${first + n}` }));
-      // On a busy machine, a write can time out. An import may be repeated.
-      const store = () => post(`${api}/v1/connectors/calendar/connections:import`, { grants: imported });
-      const again = () => sleep(5_000).then(store);
-      await store().catch(again).catch(again).catch(again);
+      // Writes of a debug build can time out for a while. An import may be repeated.
+      const store = (tries) =>
+        post(`${api}/v1/connectors/calendar/connections:import`, { grants: imported }).catch((error) =>
+          tries > 1 ? sleep(5_000).then(() => store(tries - 1)) : Promise.reject(error),
+        );
+      await store(20);
     }
     const timed = async (what, action, text) => {
       const started = performance.now();
