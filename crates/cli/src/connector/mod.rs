@@ -10,9 +10,10 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{Args, Subcommand};
 use evermint_process::duration::Time;
-use evermint_process::exit::usage;
+use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
+use tonic::Code;
 
 use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
@@ -252,6 +253,9 @@ async fn delete(
 ) -> Result<()> {
     let mut deletions = Vec::new();
     for name in names {
+        if !delete_connections {
+            refuse_if_connected(&name, client).await?;
+        }
         let request = v1::DeleteConnectorRequest {
             workspace: client.workspace.clone(),
             name: name.clone(),
@@ -274,4 +278,22 @@ async fn delete(
     }
     let kind = "connector";
     client.out.show(&Deletions { kind, deletions })
+}
+
+/// The cluster refuses too, but cannot name the option.
+async fn refuse_if_connected(name: &str, client: &ClientContext) -> Result<()> {
+    let request = v1::GetConnectorRequest {
+        workspace: client.workspace.clone(),
+        name: name.to_owned(),
+        consistent: true,
+    };
+    let found = client.gateways.read_unless(Code::NotFound, request).await?;
+    let connector = found.and_then(|found| found.connector);
+    match connector.map_or(0, |connector| connector.connections) {
+        0 => Ok(()),
+        count => Err(advised(
+            format!("connector {name} has connections of its users: {count}"),
+            "add --delete-connections to delete them too, and to revoke them at the issuer",
+        )),
+    }
 }
