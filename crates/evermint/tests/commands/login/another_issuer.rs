@@ -9,6 +9,7 @@ use axum::http::{HeaderMap, header};
 use axum::routing::post;
 use reqwest::Url;
 
+use super::service::{Request, Service, redirect};
 use crate::site::Site;
 
 /// A token endpoint that grants every request.
@@ -156,5 +157,19 @@ async fn a_login_at_another_issuer_sends_neither_issuer_anything_of_the_other() 
             .out
             .contains(&format!("{}/auth", public.url))
     );
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_redirect_that_names_another_issuer_than_the_setting_is_refused() {
+    let play = |request: &Request| {
+        (request.path == "/authorize").then(|| redirect(request, "&iss=https://other.example"))
+    };
+    let (site, service) = (Site::start().await, Service::start(play).await);
+    let options = "--type=generic-oauth2 --config=client_id=app --token-url=URL/token \
+        --authorization-endpoint=URL/authorize --config=authorization_issuer=URL";
+    let said = service.log_in(&site, options).await.unwrap_err();
+    assert!(said.contains("RFC 9207"), "{said}");
+    assert!(service.requests("/token").is_empty());
     site.stop().await;
 }

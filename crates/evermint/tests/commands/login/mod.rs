@@ -1,6 +1,9 @@
-//! `provider login` against scripted services.
+//! `provider login` and connectors against scripted services.
 
 mod another_issuer;
+mod browser;
+mod connector;
+mod hosted;
 mod mcp;
 mod service;
 mod services;

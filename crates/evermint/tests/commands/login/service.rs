@@ -11,6 +11,7 @@ use axum::response::{IntoResponse as _, Response};
 use reqwest::Url;
 use serde_json::{Value, json};
 
+use super::browser::Browser;
 use crate::site::Site;
 
 /// A request, with the parameters of its query and its form.
@@ -150,8 +151,8 @@ impl Service {
         for line in BufReader::new(child.stderr.take().unwrap()).lines() {
             let line = line.unwrap();
             if let Some((_, page)) = line.split_once("log in at ") {
-                let browser = reqwest::Client::builder().no_proxy().build().unwrap();
-                browser.get(page).send().await.unwrap();
+                let last = Browser::default().follow(&page.parse().unwrap()).await;
+                last.expect_err("the login ends on this machine");
             }
             said = format!("{said}{line}\n");
         }
