@@ -5,6 +5,7 @@ mod apply;
 mod bare;
 mod calls;
 mod cluster;
+mod connections;
 mod cores;
 mod credentials;
 mod failover;
@@ -53,6 +54,9 @@ struct Args {
     /// Sandboxes of `narrowings`.
     #[arg(long, default_value_t = 1_000)]
     narrowings: usize,
+    /// Users of `connections`. It also measures a tenth of them.
+    #[arg(long, default_value_t = 100_000)]
+    connections: usize,
     /// Providers in the file of `apply`.
     #[arg(long, default_value_t = 10_000)]
     declared: usize,
@@ -89,6 +93,8 @@ enum Which {
     Mints,
     /// From `attach` to a narrowed token beside the issuer's time, and the memory after the sandboxes have ended.
     Narrowings,
+    /// Idle users of a connector: their memory, their requests to the issuer, and the first read beside the issuer's time.
+    Connections,
     /// Memory, CPU time and start with many credentials.
     Credentials,
     /// `refresh status` and `doctor` with many credentials, beside a tenth of them.
@@ -165,6 +171,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
     if wanted(Which::Narrowings) {
         narrowings::run(args.narrowings).await?;
+    }
+    if wanted(Which::Connections) {
+        connections::run(args.connections).await?;
     }
     if wanted(Which::Credentials) {
         credentials::run(args.credentials).await?;

@@ -5,13 +5,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// One connection, with one request at a time.
-pub(super) struct Connection {
+pub(crate) struct Connection {
     stream: TcpStream,
     response: Vec<u8>,
 }
 
 /// The text of a request to the server at `url`, with one more header.
-pub(super) fn request(method: &str, url: &str, path: &str, header: &str, body: &str) -> String {
+pub(crate) fn request(method: &str, url: &str, path: &str, header: &str, body: &str) -> String {
     let host = url.trim_start_matches("http://");
     let length = match body.len() {
         0 => String::new(),
@@ -21,7 +21,7 @@ pub(super) fn request(method: &str, url: &str, path: &str, header: &str, body: &
 }
 
 impl Connection {
-    pub(super) async fn open(url: &str) -> anyhow::Result<Self> {
+    pub(crate) async fn open(url: &str) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(url.trim_start_matches("http://")).await?;
         stream.set_nodelay(true)?;
         let response = Vec::with_capacity(4_096);
@@ -29,7 +29,7 @@ impl Connection {
     }
 
     /// Returns the body of a successful response, which must not be chunked.
-    pub(super) async fn send(&mut self, request: &str) -> anyhow::Result<&[u8]> {
+    pub(crate) async fn send(&mut self, request: &str) -> anyhow::Result<&[u8]> {
         self.stream.write_all(request.as_bytes()).await?;
         self.response.clear();
         let start = loop {

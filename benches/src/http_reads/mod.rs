@@ -1,6 +1,6 @@
 //! Authenticated reads of one token over HTTP, beside Vault, and beside nginx with a constant answer.
 
-mod connection;
+pub(crate) mod connection;
 mod vault;
 
 use std::path::Path;
