@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod chart;
+mod connector;
 mod console;
 mod dev;
 mod login;

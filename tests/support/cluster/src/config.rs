@@ -39,6 +39,8 @@ pub struct Options {
     pub disk_faults: bool,
     /// Endpoints of issuers that test servers replace: `ENDPOINT=URL`.
     pub endpoint_overrides: Vec<String>,
+    /// The address at which browsers reach the cluster for logins.
+    pub public_url: Option<String>,
     /// URL of a collector for traces.
     pub trace_endpoint: Option<String>,
     /// Log filter.
@@ -62,6 +64,7 @@ impl Default for Options {
             round_trip: None,
             disk_faults: false,
             endpoint_overrides: Vec::new(),
+            public_url: None,
             trace_endpoint: None,
             log: "info,evermint_actors=debug,evermint_replica=debug",
         }
@@ -175,6 +178,8 @@ pub(crate) fn write(
     };
     let trace = options.trace_endpoint.as_ref();
     let trace = trace.map(|url| format!("endpoint = {url:?}"));
+    let login = options.public_url.as_ref();
+    let login = login.map(|url| format!("[login]\npublic_url = {url:?}"));
     let text = format!(
         r#"data_dir = "{data_dir}"
 {start}
@@ -221,6 +226,8 @@ filter = "{log}"
 
 [trace]
 {trace}
+
+{login}
 "#,
         data_dir = replica.data_dir.display(),
         leave = options.leave,
@@ -238,6 +245,7 @@ filter = "{log}"
         endpoint_overrides = options.endpoint_overrides,
         log = options.log,
         trace = trace.unwrap_or_default(),
+        login = login.unwrap_or_default(),
     );
     let path = &replica.config;
     std::fs::write(path, text).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
