@@ -33,6 +33,8 @@ const ISSUER_TIME: Duration = Duration::from_millis(10);
 const STEADY: Duration = Duration::from_secs(15);
 /// How long the replicas get to settle before their memory is measured.
 const REST: Duration = Duration::from_secs(5);
+/// How long a first read is repeated.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// Readers that ask for one idle connection at once.
 const HERD: usize = 60;
 
@@ -139,7 +141,12 @@ async fn measure(count: usize) -> anyhow::Result<Vec<u64>> {
     let (mut first_reads, mut own_times) = (Vec::new(), Vec::new());
     for (at, n) in (0..count).step_by(ACTIVE_ONE_IN).enumerate() {
         let started = Instant::now();
-        replicas[at % MEMBERS].send(&read(at, n)).await?;
+        // An election counts as part of the read's time.
+        while let Err(error) = replicas[at % MEMBERS].send(&read(at, n)).await {
+            ensure!(started.elapsed() < READ_TIMEOUT, error);
+            sleep(Duration::from_millis(100)).await;
+            replicas[at % MEMBERS] = Connection::open(&urls[at % MEMBERS]).await?;
+        }
         first_reads.push(started.elapsed());
         if own_times.len() < 100 {
             let started = Instant::now();
