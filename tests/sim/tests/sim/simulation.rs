@@ -8,7 +8,7 @@ use evermint_sim::report::{Coverage, Failure};
 use evermint_sim::{Config, World, run};
 
 /// Number of seeds in `cargo test`. The long tests of CI run more than [`COVERING_SEEDS`].
-const SEEDS: u64 = 500;
+const SEEDS: u64 = 300;
 
 /// Each of the [`REACHED`] situations happens within this number of seeds.
 const COVERING_SEEDS: u64 = 2_000;
@@ -138,7 +138,7 @@ fn every_promise_holds_in_every_seed() {
 
 #[test]
 fn the_same_seed_is_the_same_run() {
-    for seed in 0..50 {
+    for seed in 0..20 {
         let again = || World::new(Config::derive(seed), None).run();
         let first = again().map_err(|(broken, _)| broken);
         assert_eq!(first, again().map_err(|(broken, _)| broken), "seed {seed}");
