@@ -213,7 +213,7 @@ impl Meaning<'_> {
             if is_any_path(&set.path) {
                 0
             } else {
-                set.path.replace('*', "").len()
+                set.path.bytes().filter(|b| *b != b'*').count()
             }
         };
         let longest = matching.clone().map(|set| length(set)).max()?;

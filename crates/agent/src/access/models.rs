@@ -3,6 +3,8 @@
 //! Reads pass. Any other request has to be a known call of one model: batches, files and fine-tuning can start other
 //! models in ways that the agent does not see.
 
+use std::borrow::Cow;
+
 use crate::router::call::model_in_path;
 use crate::router::json_object::JsonObject;
 use crate::router::model_name::likeness;
@@ -108,7 +110,10 @@ fn selects_model(segment: &str) -> bool {
 
 pub(super) fn has_fallbacks(body: &JsonObject) -> bool {
     body.names().any(|name| {
-        let folded = name.to_uppercase();
+        let folded = match name.is_ascii() {
+            true => Cow::Borrowed(name),
+            false => name.to_uppercase().into(),
+        };
         FALLBACKS
             .iter()
             .any(|known| known.eq_ignore_ascii_case(&folded))

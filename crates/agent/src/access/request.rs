@@ -72,7 +72,10 @@ impl<'a> NormalPath<'a> {
                 );
             }
         }
-        let decoded = percent_decode_str(raw).decode_utf8();
+        let decoded = match raw.contains('%') {
+            true => percent_decode_str(raw).decode_utf8(),
+            false => Ok(raw.into()),
+        };
         let decoded = decoded.map_err(|_| "its path is not UTF-8")?;
         let mut after_percent = decoded.split('%').skip(1);
         if after_percent.any(|rest| is_escape(rest) || rest.starts_with(['u', 'U'])) {
@@ -117,7 +120,7 @@ impl Reading {
             Self::Lenient
                 if path.bytes().all(is_plain)
                     && !path.ends_with(['/', '.'])
-                    && !path.contains("./") =>
+                    && !path.as_bytes().windows(2).any(|pair| pair == b"./") =>
             {
                 path.into()
             }

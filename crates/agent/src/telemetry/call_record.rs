@@ -65,7 +65,9 @@ impl CallRecord {
     pub(crate) fn set_path(&mut self, path: &str, secrets: &[SentSecret]) {
         let Some(running) = &mut self.0 else { return };
         let mut secrets = secrets.iter().filter_map(|(_, secret)| secret.expose_str());
-        running.call.path = match secrets.any(|secret| path.contains(secret)) {
+        // Most paths are shorter than any token, and need no search.
+        let is_in_path = |secret: &str| secret.len() <= path.len() && path.contains(secret);
+        running.call.path = match secrets.any(is_in_path) {
             true => "[CREDENTIAL]".to_owned(),
             false => cut(path),
         };
