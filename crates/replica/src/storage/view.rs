@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use evermint_core::id::Position;
 use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
@@ -25,6 +26,8 @@ const CLOCK_JUMP: Duration = Duration::from_secs(1);
 /// The published state of one replica.
 pub(crate) struct Views {
     applied: watch::Sender<Applied>,
+    /// The state of `applied`, or the next one. Each request reads it several times, and takes no lock for that.
+    state: ArcSwap<State>,
     changes: broadcast::Sender<Change>,
     digests: Mutex<Digests>,
 }
@@ -40,6 +43,7 @@ pub(crate) struct Applied {
 impl Views {
     pub(crate) fn new(state: Arc<State>, index: Option<u64>) -> Self {
         Self {
+            state: ArcSwap::new(state.clone()),
             applied: watch::Sender::new(Applied { index, state }),
             changes: broadcast::Sender::new(BACKLOG),
             digests: Mutex::default(),
@@ -67,6 +71,7 @@ impl Views {
 
     fn send(&self, state: &State, index: Option<u64>, touched: Touched) {
         let state = Arc::new(state.clone());
+        self.state.store(state.clone());
         self.applied.send_replace(Applied {
             index,
             state: state.clone(),
@@ -85,7 +90,7 @@ impl Views {
     }
 
     pub(crate) fn state(&self) -> Arc<State> {
-        self.applied.borrow().state.clone()
+        self.state.load_full()
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Applied> {

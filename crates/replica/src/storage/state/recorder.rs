@@ -4,6 +4,7 @@
 //! So the changes of many entries are written together, each record once.
 
 use std::io;
+use std::sync::mpsc::TryRecvError;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -21,6 +22,9 @@ use crate::storage::view::Views;
 /// Minimum time between two writes. A record that changes several times in this time is written once. The store is also
 /// synced at this interval, so that its dirty pages do not pile up in front of a sync of the log.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
+
+/// Interval between looks at the queue before a write. A thread that waited on it would be woken for each entry.
+const NAP: Duration = Duration::from_millis(20);
 
 /// The records are also written when the index of the newest entry is a multiple of this: replicas can compare only
 /// digests of the same state.
@@ -82,11 +86,12 @@ impl Writer {
     fn run(mut self, queue: &mpsc::Receiver<RecordChanges>) -> Result<StoredState, StoreError> {
         let (mut next, mut synced) = (Instant::now(), Instant::now());
         while let Ok(mut changes) = queue.recv() {
-            while !changes.are_compared()
-                && let Ok(newer) =
-                    queue.recv_timeout(next.saturating_duration_since(Instant::now()))
-            {
-                changes = changes.then(newer);
+            while !changes.are_compared() {
+                match queue.try_recv() {
+                    Ok(newer) => changes = changes.then(newer),
+                    Err(TryRecvError::Empty) if Instant::now() < next => std::thread::sleep(NAP),
+                    Err(_) => break,
+                }
             }
             next = Instant::now() + WRITE_EVERY;
             changes.keys.sort();
