@@ -154,7 +154,8 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
             let text = format!(
                 "{stopped} credentials have a single-use refresh token that may have been used since; \
                  their refresh is stopped: `evermint provider refresh status --problems --all-workspaces` lists them, and \
-                 `evermint provider rotate --restored --all-workspaces` uses them"
+                 `evermint provider rotate --restored --all-workspaces` uses them; for the users of a connector, \
+                 `evermint connector update NAME --resume` does"
             );
             page.line(Cell::new(text, Tone::Warn));
         }
