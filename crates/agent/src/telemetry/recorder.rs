@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::telemetry::names;
 
 /// Time for which records are collected into a batch.
-const BATCH_DELAY: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(200);
 /// Shortest time between two reports to the cluster.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest time before a failed report is repeated.
