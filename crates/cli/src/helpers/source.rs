@@ -31,7 +31,7 @@ pub struct CredentialSource {
     pub(super) credential_key: Option<String>,
     /// The user whose token is read, if the provider is a connector.
     #[arg(long, value_parser = user_id, value_name = "ID")]
-    pub(super) user: Option<String>,
+    pub(super) for_user: Option<String>,
     /// Id of the client that reads the token. Its secret is in the variable EVERMINT_CLIENT_SECRET or in
     /// --client-secret-file. Without a client, the operator's login is used.
     #[arg(long, env = "EVERMINT_CLIENT_ID", value_name = "ID")]
@@ -64,7 +64,7 @@ impl CredentialSource {
         };
         let credential = (self.provider.as_str(), self.credential_key.as_deref());
         let reader = TokenReader::new(client, credential, login)?;
-        Ok(reader.of_user(self.user.as_deref()))
+        Ok(reader.of_user(self.for_user.as_deref()))
     }
 
     pub(super) fn secret(&self) -> Result<Secret> {
@@ -96,8 +96,8 @@ impl CredentialSource {
         if let Some(key) = &self.credential_key {
             option("--credential-key", key.clone());
         }
-        if let Some(user) = &self.user {
-            option("--user", user.clone());
+        if let Some(user) = &self.for_user {
+            option("--for-user", user.clone());
         }
         if let Some(id) = &self.client_id {
             option("--client-id", id.clone());

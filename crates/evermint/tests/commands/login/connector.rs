@@ -291,7 +291,7 @@ async fn the_client_of_an_app_reads_only_the_users_of_its_connector() {
             "credential",
             "kubectl",
             "--provider=calendar",
-            "--user",
+            "--for-user",
             user,
         ]);
         command.env("EVERMINT_CLIENT_ID", own["client_id"].as_str().unwrap());
