@@ -94,7 +94,10 @@ async fn join_token(node: &Node) -> PinnedJoinToken {
             lifetime_ms,
         }))
         .await;
-    assert_eq!(made.unwrap().outcome, Ok(Done::Ok));
+    let made = made.unwrap();
+    assert_eq!(made.outcome, Ok(Done::Ok));
+    let bound = std::time::Duration::from_secs(30);
+    assert!(node.reached(made.position, bound).await);
     let state = node.state();
     PinnedJoinToken {
         ca_digest: sha256(&state.cluster_ca.as_ref().unwrap().certificate),
