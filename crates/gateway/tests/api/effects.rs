@@ -722,7 +722,12 @@ async fn call(
             None => answer(&harness.channel, &path, Some(&login), request).await?,
         }
     };
-    let has = |secret: &&[u8]| answer.windows(secret.len()).any(|part| part == *secret);
+    // The cipher text of a backup has any three bytes now and then, but no text behind them.
+    let has = |secret: &&[u8]| {
+        let length = secret.len() + if *secret == b"eyJ" { 16 } else { 0 };
+        let mut parts = answer.windows(length);
+        parts.any(|part| part.starts_with(secret) && part.iter().all(u8::is_ascii_graphic))
+    };
     let text = String::from_utf8_lossy(&answer);
     let has_link = text.replace("/connect/callback", "").contains("/connect/");
     Ok(has_link || SECRETS.iter().any(has))
