@@ -96,7 +96,7 @@ async fn join_token(node: &Node) -> PinnedJoinToken {
         .await;
     let made = made.unwrap();
     assert_eq!(made.outcome, Ok(Done::Ok));
-    let bound = std::time::Duration::from_secs(30);
+    let bound = Duration::from_secs(30);
     assert!(node.reached(made.position, bound).await);
     let state = node.state();
     PinnedJoinToken {
