@@ -35,29 +35,26 @@
 //!   [`Owner::is_done`] or [`Owner::is_at_rest`]. Before creating a new one, close the old one's connection, wait for its journal
 //!   writes, and pass the current journal entry.
 
+mod facts;
+mod flight;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{AbandonTicket, Answer, Command, Done, FailMint, GrantTicket};
-use evermint_core::credential::{Credential, Phase, Reason};
-use evermint_core::derived::{self, Derivation};
-use evermint_core::doubt::{self, GraceWindow};
-use evermint_core::id::{
-    Attempt, AuthorizationEpoch, CredentialId, Generation, Position, ReplicaId, SessionId,
-    ShardEpoch, TicketId,
-};
+use evermint_core::credential::Credential;
+use evermint_core::derived::Derivation;
+use evermint_core::id::{Attempt, CredentialId, Position, TicketId};
 use evermint_core::mint::{Failure, SealedMint};
 use evermint_core::port::ProposeError;
-use evermint_core::state::State;
-use evermint_core::time::{Clocks, MonoMs, UnixMs, millis};
+use evermint_core::time::{MonoMs, millis};
 
+pub(crate) use self::facts::awaited;
+pub use self::facts::{Facts, Identity, Now, RECOVERY_GRACE};
+use self::flight::Flight;
 use crate::deadline::Deadline;
 use crate::journal::{JournalEntry, Progress};
 use crate::recovery;
-
-/// Recovery grace period: how long a replica that returns with the quorum has to commit results from
-/// its journal before another replica retries a mint in doubt. Shorter if the doubt itself waits less.
-pub const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
 /// First backoff after a local failure (no leader, a refusal, a full disk); doubles each time.
 pub const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -75,15 +72,6 @@ pub const JOURNAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Interval between checks whether the applied state has caught up with a command's result.
 pub const LAG_POLL: Duration = Duration::from_millis(250);
-
-/// A process of a replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Identity {
-    /// The replica, identified by its data directory.
-    pub replica: ReplicaId,
-    /// The process, identified by its start.
-    pub session: SessionId,
-}
 
 /// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,186 +128,28 @@ pub struct MintTask {
     pub derivation: Option<Derivation>,
 }
 
-/// The time of a step on several clocks.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Now {
-    /// All clocks of this process.
-    pub clocks: Clocks,
-    /// The cluster clock.
-    pub cluster: UnixMs,
-    /// How long this replica has been in contact with a quorum without interruption.
-    pub contact_duration: Duration,
-}
-
-/// The applied state of one credential on this replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
-    /// The newest applied position.
-    pub position: Position,
-    /// `None` if the credential does not exist.
-    pub credential: Option<Arc<Credential>>,
-    /// The epoch of the shard's assignment to this process; `None` if another one owns it.
-    pub owned: Option<ShardEpoch>,
-    /// Time limit of one mint.
-    pub budget: Duration,
-    /// The recovery grace period that must pass before a ticket is requested.
-    pub recovery_grace: Duration,
-    /// The window for the retry of a lost mint, and the earliest time of the retry after that window.
-    pub grace: Option<(GraceWindow, UnixMs)>,
-    /// Tickets whose results are needed for revocations, although the refresh was deleted.
-    pub revoked: Vec<TicketId>,
-    /// Whether the issuer admits a request now.
-    pub is_admitted: bool,
-    /// The credential from which this one is derived.
-    pub parent: Option<Arc<Credential>>,
-    /// The derived credential that is first in line for a ticket of this one.
-    pub borrower: Option<Arc<Credential>>,
-}
-
-impl Facts {
-    /// Reads the facts about credential `id` for the process `me`, for an issuer that admits each request.
-    pub fn of(state: &State, id: &CredentialId, me: Identity) -> Self {
-        let credential = state.credentials.get(id).cloned();
-        let owned = credential
-            .as_ref()
-            .and_then(|c| state.shards.get(&c.shard))
-            .filter(|a| a.replica == me.replica && a.session == me.session)
-            .map(|a| a.epoch);
-        let settings = state.settings();
-        let mut budget = settings.mint_budget();
-        let (mut recovery_grace, mut grace) = (Duration::ZERO, None);
-        if let Some(credential) = credential.as_deref()
-            && let Some((refresh, ..)) = credential.next_mint()
-        {
-            let limits = doubt::ticket_limits(state, credential, refresh);
-            budget = Duration::from_millis(limits.budget_ms);
-            let mut last_resort = UnixMs(0);
-            if let Phase::InDoubt(doubt) = &credential.phase {
-                last_resort = doubt::last_resort(state, credential, doubt);
-                if doubt.waits() && !doubt.is_lost() {
-                    let wait = Duration::from_millis(settings.doubt_wait_ms);
-                    recovery_grace = RECOVERY_GRACE.min(wait);
-                }
-            }
-            grace = GraceWindow::of(state, refresh).map(|window| (window, last_resort));
-        }
-        Self {
-            position: state.meta.position,
-            parent: derived::parent(state, id).cloned(),
-            borrower: credential
-                .as_deref()
-                .and_then(|c| derived::next_borrower(state, c)),
-            credential,
-            owned,
-            budget,
-            recovery_grace,
-            grace,
-            revoked: awaited(state, id).collect(),
-            is_admitted: true,
-        }
-    }
-
-    /// Whether the configuration has changed since `flight` was requested.
-    fn reconfigured(&self, flight: &Flight) -> bool {
-        let credential = self.credential.as_ref();
-        credential.is_none_or(|c| c.refresh_of(flight.epoch).is_none())
-    }
-
-    /// The derived credential that gets the next token, if it is due before the credential itself.
-    pub fn next_borrower(&self) -> Option<&Arc<Credential>> {
-        let (own, _) = self.credential.as_ref()?.due()?;
-        let is_first = |child: &&Arc<Credential>| child.due().is_some_and(|(due, _)| due < own);
-        self.borrower.as_ref().filter(is_first)
-    }
-
-    /// The credentials of a mint of `credential`, or for `borrower` under its ticket.
-    pub fn derivation(
-        &self,
-        credential: &Arc<Credential>,
-        borrower: Option<&Arc<Credential>>,
-    ) -> Option<Derivation> {
-        let (parent, child) = match borrower {
-            Some(child) => (Some(Arc::clone(credential)), Arc::clone(child)),
-            None if credential.id.key.is_derived() => (self.parent.clone(), Arc::clone(credential)),
-            None => return None,
-        };
-        Some(Derivation { parent, child })
-    }
-
-    /// The time of the next mint, as seen at `now`.
-    fn due_at(&self, now: UnixMs) -> Option<UnixMs> {
-        let credential = self.credential.as_ref().filter(|c| !c.borrows_tickets())?;
-        let (due, _) = self.next_borrower().unwrap_or(credential).due()?;
-        Some(match self.grace {
-            Some((window, last_resort)) if now > window.last_start => due.max(last_resort),
-            Some(_) | None => due,
-        })
-    }
-
-    fn is_current(&self, ticket: TicketId) -> bool {
-        let current = self.credential.as_ref().and_then(|c| c.ticket());
-        current.is_some_and(|t| t.id == ticket)
-    }
-
-    /// How far this replica's cluster clock was ahead of the leader's stamp when `flight` began.
-    /// `None` if its ticket is not the current one.
-    fn clock_lead(&self, flight: &Flight) -> Option<Duration> {
-        let current = self.credential.as_ref().and_then(|c| c.ticket())?;
-        (current.id == flight.ticket).then(|| flight.asked_at.since(current.granted_at))
-    }
-
-    /// Whether the outcome of `ticket` is still open.
-    fn is_open(&self, ticket: TicketId) -> bool {
-        let open = self.credential.as_deref().and_then(Credential::open_ticket);
-        open.is_some_and(|t| t.id == ticket)
-    }
-}
-
-/// Tickets of a credential whose results are needed by open revocations.
-pub(crate) fn awaited<'a>(
-    state: &'a State,
-    id: &'a CredentialId,
-) -> impl Iterator<Item = TicketId> + 'a {
-    let open = state.revocations_of(id).filter_map(|r| r.work());
-    open.filter_map(|work| work.awaits)
-}
-
-/// One mint attempt, from before its ticket is requested.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Flight {
-    ticket: TicketId,
-    attempt: Attempt,
-    shard_epoch: ShardEpoch,
-    epoch: AuthorizationEpoch,
-    generation: Generation,
-    reason: Reason,
-    /// The cluster clock of this replica at the start.
-    asked_at: UnixMs,
-    deadline: Deadline,
-    /// The derived credential that gets the token.
-    borrower: Option<Arc<Credential>>,
-}
-
 /// The stage of the mint cycle. Backoff after issuer errors, doubt and stopped refreshes are part of
 /// the replicated state; see [`Credential::due`].
+///
+/// The content is boxed, because nearly all owners are waiting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum OwnerStage {
     /// No mint is running.
     Waiting,
     /// The ticket was requested.
-    Requesting(Flight),
+    Requesting(Box<Flight>),
     /// The outcome of the request for a ticket is unknown. The same request is repeated after a backoff.
-    GrantUnknown(Flight),
+    GrantUnknown(Box<Flight>),
     /// The ticket is granted, and `sending` is being written to the journal.
-    JournalingRequest(Flight),
+    JournalingRequest(Box<Flight>),
     /// The request to the issuer is running.
-    Minting { flight: Flight, aborted: bool },
+    Minting { flight: Box<Flight>, aborted: bool },
     /// The issuer's response is being written to the journal.
-    JournalingResponse(Flight, SealedMint),
+    JournalingResponse(Box<Flight>, Box<SealedMint>),
     /// The outcome of the ticket was proposed.
-    Settling(TicketId, Command),
+    Settling(TicketId, Box<Command>),
     /// The proposal failed. It is repeated after a backoff.
-    Unsettled(TicketId, Command),
+    Unsettled(TicketId, Box<Command>),
 }
 
 impl OwnerStage {
@@ -342,7 +172,7 @@ pub struct Owner {
     credential: CredentialId,
     me: Identity,
     /// The credential's journal entry on disk, or the one being written.
-    journal: Option<JournalEntry>,
+    journal: Option<Box<JournalEntry>>,
     stage: OwnerStage,
     /// Facts before this position are outdated: they lack the results of this replica's commands.
     min_position: Position,
@@ -369,7 +199,7 @@ impl Owner {
         Self {
             credential,
             me,
-            journal,
+            journal: journal.map(Box::new),
             stage: OwnerStage::Waiting,
             min_position: Position(0),
             clock_lead: Duration::ZERO,
@@ -523,7 +353,7 @@ impl Owner {
             (OwnerStage::Minting { flight, .. }, Event::Minted(Ok(mint))) => {
                 let response = Progress::Response(mint.clone());
                 self.record(flight.ticket, response, mono, &mut out);
-                OwnerStage::JournalingResponse(flight, mint)
+                OwnerStage::JournalingResponse(flight, Box::new(mint))
             }
 
             // Commit the outcome. If the disk fails or hangs, the result exists only in memory, so commit it anyway.
@@ -547,7 +377,7 @@ impl Owner {
                 if facts.position >= self.min_position && !facts.is_open(ticket) {
                     OwnerStage::Waiting
                 } else if mono >= self.retry_at {
-                    self.settle(ticket, end, &mut out)
+                    self.settle(ticket, *end, &mut out)
                 } else {
                     OwnerStage::Unsettled(ticket, end)
                 }
@@ -577,7 +407,7 @@ impl Owner {
         }
         let credential = facts.credential.as_deref();
         let settled =
-            |entry: &mut JournalEntry| recovery::is_settled(facts.position, credential, entry);
+            |entry: &mut Box<JournalEntry>| recovery::is_settled(facts.position, credential, entry);
         if let Some(entry) = self.journal.take_if(settled) {
             out.push(Action::Forget(entry.ticket));
         }
@@ -589,7 +419,7 @@ impl Owner {
         } else if let Some(flight) = Flight::due(now, self.clock_lead, facts, fresh) {
             self.is_queued = !facts.is_admitted;
             if facts.is_admitted {
-                self.stage = self.request(flight, out);
+                self.stage = self.request(Box::new(flight), out);
             }
         }
     }
@@ -598,12 +428,12 @@ impl Owner {
     fn unsettled(&self, facts: &Facts) -> Option<(TicketId, Command)> {
         let credential = facts.credential.as_deref()?;
         let ticket = credential.open_ticket()?.id;
-        let end = recovery::ticket_outcome(credential, self.journal.as_ref(), self.me)?;
+        let end = recovery::ticket_outcome(credential, self.journal.as_deref(), self.me)?;
         Some((ticket, end))
     }
 
     /// Requests a ticket.
-    fn request(&self, flight: Flight, out: &mut Vec<Action>) -> OwnerStage {
+    fn request(&self, flight: Box<Flight>, out: &mut Vec<Action>) -> OwnerStage {
         out.push(Action::Propose(Command::GrantTicket(GrantTicket {
             credential: self.credential.clone(),
             ticket: flight.ticket,
@@ -623,7 +453,7 @@ impl Owner {
     /// Writes `sending` to the journal after the ticket was granted.
     fn journal_sending(
         &mut self,
-        flight: Flight,
+        flight: Box<Flight>,
         now: Now,
         facts: &Facts,
         out: &mut Vec<Action>,
@@ -655,7 +485,7 @@ impl Owner {
 
     fn settle(&self, ticket: TicketId, end: Command, out: &mut Vec<Action>) -> OwnerStage {
         out.push(Action::Propose(end.clone()));
-        OwnerStage::Settling(ticket, end)
+        OwnerStage::Settling(ticket, Box::new(end))
     }
 
     /// When the current stage stops waiting for the journal.
@@ -679,7 +509,7 @@ impl Owner {
             granted: self.min_position,
             progress,
         };
-        self.journal = Some(entry.clone());
+        self.journal = Some(Box::new(entry.clone()));
         out.push(Action::Journal(entry));
     }
 
@@ -687,7 +517,9 @@ impl Owner {
     /// owners that failed together do not retry together.
     fn back_off(&mut self, now: MonoMs, ticket: TicketId, next: OwnerStage) -> OwnerStage {
         let longest = match &next {
-            OwnerStage::Unsettled(_, Command::CommitMint(_)) => COMMIT_BACKOFF_MAX,
+            OwnerStage::Unsettled(_, end) if matches!(**end, Command::CommitMint(_)) => {
+                COMMIT_BACKOFF_MAX
+            }
             _ => BACKOFF_MAX,
         };
         let full = BACKOFF_MIN
@@ -729,49 +561,5 @@ impl Owner {
             out.push(Action::WakeAt(at));
         }
         self.wake = wake;
-    }
-}
-
-impl Flight {
-    /// Starts an attempt if one is due. Its time budget starts now.
-    fn due(
-        now: Now,
-        clock_lead: Duration,
-        facts: &Facts,
-        fresh: impl FnOnce() -> TicketId,
-    ) -> Option<Self> {
-        let credential = facts.credential.as_deref()?;
-        let shard_epoch = facts.owned?;
-        let (refresh, _, reason) = credential.next_mint()?;
-        let borrower = facts.next_borrower();
-        let borrowed = borrower.and_then(|child| child.due());
-        let reason = borrowed.map_or(reason, |(_, reason)| reason);
-        let due = facts.due_at(now.cluster)?;
-        let window = facts.grace.map(|(window, _)| window);
-        let window = window.filter(|window| now.cluster <= window.last_start);
-        let is_due =
-            due + clock_lead <= now.cluster && facts.recovery_grace <= now.contact_duration;
-        is_due.then(|| Self {
-            ticket: fresh(),
-            attempt: credential.attempt.next(),
-            shard_epoch,
-            epoch: refresh.epoch,
-            generation: credential.generation,
-            reason,
-            asked_at: now.cluster,
-            borrower: borrower.cloned(),
-            deadline: Deadline {
-                started: now.clocks,
-                budget: facts.budget,
-                send_within: window.map(|window| window.last_send.since(now.cluster)),
-            },
-        })
-    }
-
-    /// Whether the ticket is no longer needed.
-    fn is_over(&self, now: Now, facts: &Facts) -> bool {
-        self.deadline.passed(now.clocks)
-            || facts.owned != Some(self.shard_epoch)
-            || facts.reconfigured(self)
     }
 }

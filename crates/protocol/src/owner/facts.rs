@@ -1,0 +1,170 @@
+//! What the owner reads from the replicated state.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::credential::{Credential, Phase};
+use evermint_core::derived::{self, Derivation};
+use evermint_core::doubt::{self, GraceWindow};
+use evermint_core::id::{CredentialId, Position, ReplicaId, SessionId, ShardEpoch, TicketId};
+use evermint_core::state::State;
+use evermint_core::time::{Clocks, UnixMs};
+
+use super::flight::Flight;
+
+/// Recovery grace period: how long a replica that returns with the quorum has to commit results from
+/// its journal before another replica retries a mint in doubt. Shorter if the doubt itself waits less.
+pub const RECOVERY_GRACE: Duration = Duration::from_secs(10);
+
+/// A process of a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The replica, identified by its data directory.
+    pub replica: ReplicaId,
+    /// The process, identified by its start.
+    pub session: SessionId,
+}
+
+/// The time of a step on several clocks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Now {
+    /// All clocks of this process.
+    pub clocks: Clocks,
+    /// The cluster clock.
+    pub cluster: UnixMs,
+    /// How long this replica has been in contact with a quorum without interruption.
+    pub contact_duration: Duration,
+}
+
+/// The applied state of one credential on this replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Facts {
+    /// The newest applied position.
+    pub position: Position,
+    /// `None` if the credential does not exist.
+    pub credential: Option<Arc<Credential>>,
+    /// The epoch of the shard's assignment to this process; `None` if another one owns it.
+    pub owned: Option<ShardEpoch>,
+    /// Time limit of one mint.
+    pub budget: Duration,
+    /// The recovery grace period that must pass before a ticket is requested.
+    pub recovery_grace: Duration,
+    /// The window for the retry of a lost mint, and the earliest time of the retry after that window.
+    pub grace: Option<(GraceWindow, UnixMs)>,
+    /// Tickets whose results are needed for revocations, although the refresh was deleted.
+    pub revoked: Vec<TicketId>,
+    /// Whether the issuer admits a request now.
+    pub is_admitted: bool,
+    /// The credential from which this one is derived.
+    pub parent: Option<Arc<Credential>>,
+    /// The derived credential that is first in line for a ticket of this one.
+    pub borrower: Option<Arc<Credential>>,
+}
+
+impl Facts {
+    /// Reads the facts about credential `id` for the process `me`, for an issuer that admits each request.
+    pub fn of(state: &State, id: &CredentialId, me: Identity) -> Self {
+        let credential = state.credentials.get(id).cloned();
+        let owned = credential
+            .as_ref()
+            .and_then(|c| state.shards.get(&c.shard))
+            .filter(|a| a.replica == me.replica && a.session == me.session)
+            .map(|a| a.epoch);
+        let settings = state.settings();
+        let mut budget = settings.mint_budget();
+        let (mut recovery_grace, mut grace) = (Duration::ZERO, None);
+        if let Some(credential) = credential.as_deref()
+            && let Some((refresh, ..)) = credential.next_mint()
+        {
+            let limits = doubt::ticket_limits(state, credential, refresh);
+            budget = Duration::from_millis(limits.budget_ms);
+            let mut last_resort = UnixMs(0);
+            if let Phase::InDoubt(doubt) = &credential.phase {
+                last_resort = doubt::last_resort(state, credential, doubt);
+                if doubt.waits() && !doubt.is_lost() {
+                    let wait = Duration::from_millis(settings.doubt_wait_ms);
+                    recovery_grace = RECOVERY_GRACE.min(wait);
+                }
+            }
+            grace = GraceWindow::of(state, refresh).map(|window| (window, last_resort));
+        }
+        Self {
+            position: state.meta.position,
+            parent: derived::parent(state, id).cloned(),
+            borrower: credential
+                .as_deref()
+                .and_then(|c| derived::next_borrower(state, c)),
+            credential,
+            owned,
+            budget,
+            recovery_grace,
+            grace,
+            revoked: awaited(state, id).collect(),
+            is_admitted: true,
+        }
+    }
+
+    /// Whether the configuration has changed since `flight` was requested.
+    pub(super) fn reconfigured(&self, flight: &Flight) -> bool {
+        let credential = self.credential.as_ref();
+        credential.is_none_or(|c| c.refresh_of(flight.epoch).is_none())
+    }
+
+    /// The derived credential that gets the next token, if it is due before the credential itself.
+    pub fn next_borrower(&self) -> Option<&Arc<Credential>> {
+        let (own, _) = self.credential.as_ref()?.due()?;
+        let is_first = |child: &&Arc<Credential>| child.due().is_some_and(|(due, _)| due < own);
+        self.borrower.as_ref().filter(is_first)
+    }
+
+    /// The credentials of a mint of `credential`, or for `borrower` under its ticket.
+    pub fn derivation(
+        &self,
+        credential: &Arc<Credential>,
+        borrower: Option<&Arc<Credential>>,
+    ) -> Option<Derivation> {
+        let (parent, child) = match borrower {
+            Some(child) => (Some(Arc::clone(credential)), Arc::clone(child)),
+            None if credential.id.key.is_derived() => (self.parent.clone(), Arc::clone(credential)),
+            None => return None,
+        };
+        Some(Derivation { parent, child })
+    }
+
+    /// The time of the next mint, as seen at `now`.
+    pub(super) fn due_at(&self, now: UnixMs) -> Option<UnixMs> {
+        let credential = self.credential.as_ref().filter(|c| !c.borrows_tickets())?;
+        let (due, _) = self.next_borrower().unwrap_or(credential).due()?;
+        Some(match self.grace {
+            Some((window, last_resort)) if now > window.last_start => due.max(last_resort),
+            Some(_) | None => due,
+        })
+    }
+
+    pub(super) fn is_current(&self, ticket: TicketId) -> bool {
+        let current = self.credential.as_ref().and_then(|c| c.ticket());
+        current.is_some_and(|t| t.id == ticket)
+    }
+
+    /// How far this replica's cluster clock was ahead of the leader's stamp when `flight` began.
+    /// `None` if its ticket is not the current one.
+    pub(super) fn clock_lead(&self, flight: &Flight) -> Option<Duration> {
+        let current = self.credential.as_ref().and_then(|c| c.ticket())?;
+        (current.id == flight.ticket).then(|| flight.asked_at.since(current.granted_at))
+    }
+
+    /// Whether the outcome of `ticket` is still open.
+    pub(super) fn is_open(&self, ticket: TicketId) -> bool {
+        let open = self.credential.as_deref().and_then(Credential::open_ticket);
+        open.is_some_and(|t| t.id == ticket)
+    }
+}
+
+/// Tickets of a credential whose results are needed by open revocations.
+pub(crate) fn awaited<'a>(
+    state: &'a State,
+    id: &'a CredentialId,
+) -> impl Iterator<Item = TicketId> + 'a {
+    let open = state.revocations_of(id).filter_map(|r| r.work());
+    open.filter_map(|work| work.awaits)
+}

@@ -1,0 +1,71 @@
+//! One attempt to mint.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use evermint_core::credential::{Credential, Reason};
+use evermint_core::id::{Attempt, AuthorizationEpoch, Generation, ShardEpoch, TicketId};
+use evermint_core::time::UnixMs;
+
+use super::facts::{Facts, Now};
+use crate::deadline::Deadline;
+
+/// One mint attempt, from before its ticket is requested.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Flight {
+    pub(super) ticket: TicketId,
+    pub(super) attempt: Attempt,
+    pub(super) shard_epoch: ShardEpoch,
+    pub(super) epoch: AuthorizationEpoch,
+    pub(super) generation: Generation,
+    pub(super) reason: Reason,
+    /// The cluster clock of this replica at the start.
+    pub(super) asked_at: UnixMs,
+    pub(super) deadline: Deadline,
+    /// The derived credential that gets the token.
+    pub(super) borrower: Option<Arc<Credential>>,
+}
+
+impl Flight {
+    /// Starts an attempt if one is due. Its time budget starts now.
+    pub(super) fn due(
+        now: Now,
+        clock_lead: Duration,
+        facts: &Facts,
+        fresh: impl FnOnce() -> TicketId,
+    ) -> Option<Self> {
+        let credential = facts.credential.as_deref()?;
+        let shard_epoch = facts.owned?;
+        let (refresh, _, reason) = credential.next_mint()?;
+        let borrower = facts.next_borrower();
+        let borrowed = borrower.and_then(|child| child.due());
+        let reason = borrowed.map_or(reason, |(_, reason)| reason);
+        let due = facts.due_at(now.cluster)?;
+        let window = facts.grace.map(|(window, _)| window);
+        let window = window.filter(|window| now.cluster <= window.last_start);
+        let is_due =
+            due + clock_lead <= now.cluster && facts.recovery_grace <= now.contact_duration;
+        is_due.then(|| Self {
+            ticket: fresh(),
+            attempt: credential.attempt.next(),
+            shard_epoch,
+            epoch: refresh.epoch,
+            generation: credential.generation,
+            reason,
+            asked_at: now.cluster,
+            borrower: borrower.cloned(),
+            deadline: Deadline {
+                started: now.clocks,
+                budget: facts.budget,
+                send_within: window.map(|window| window.last_send.since(now.cluster)),
+            },
+        })
+    }
+
+    /// Whether the ticket is no longer needed.
+    pub(super) fn is_over(&self, now: Now, facts: &Facts) -> bool {
+        self.deadline.passed(now.clocks)
+            || facts.owned != Some(self.shard_epoch)
+            || facts.reconfigured(self)
+    }
+}
