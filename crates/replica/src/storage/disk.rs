@@ -81,13 +81,13 @@ impl DataDir {
             cache,
             hold: &hold,
         };
-        let stored = place.open(&checkpoint, &head)?;
-        if stored.index() > log.last.map(|id| id.index) {
+        let first = place.open(&checkpoint, &head)?;
+        if first.index() > log.last.map(|id| id.index) {
             // Entries are applied when a majority has them, perhaps without this replica. Raft purges the log up to there.
-            checkpoint.write(&stored.meta, &stored.state)?;
+            checkpoint.write(first.meta(), first.state())?;
         }
         log.follow(checkpoint.covered());
-        let mut machine = Machine::start(stored, checkpoint, clock)?;
+        let mut machine = Machine::start(first, checkpoint, clock)?;
         // Without a leader, a replica needs the addresses and the certificates in these entries to find one.
         let end = log.committed.map_or(0, |index| index + 1);
         log.reader.for_each(machine.next_index(), end, |entries| {

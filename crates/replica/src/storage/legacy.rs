@@ -108,7 +108,7 @@ pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
         cache,
         hold: &hold,
     };
-    let store = place.open(&checkpoint, &head)?.store;
+    let store = place.open(&checkpoint, &head)?.into_stored()?.store;
     // After a failure, the next start rebuilds the store without these tables.
     store.set_sound(false);
     store.drop_table(LOG_TABLE)?;

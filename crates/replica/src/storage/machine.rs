@@ -18,7 +18,7 @@ use crate::storage::durable::{Damage, StoreError};
 use crate::storage::snapshot::SnapshotData;
 use crate::storage::state::checkpoint::Checkpoint;
 use crate::storage::state::recorder::{self, RecordChanges, Recorder};
-use crate::storage::state::tables::StoredState;
+use crate::storage::state::tables::FirstState;
 use crate::storage::view::Views;
 use crate::time::clock::SharedClock;
 
@@ -42,19 +42,19 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    /// Continues with the state in the store.
+    /// Continues with the `first` state.
     pub(crate) fn start(
-        stored: StoredState,
+        first: FirstState,
         checkpoint: Checkpoint,
         clock: SharedClock,
     ) -> Result<Self, StoreError> {
-        clock.observe(stored.state.meta.clock);
-        let views = Arc::new(Views::new(stored.state.clone(), stored.index()));
+        clock.observe(first.state().meta.clock);
+        let views = Arc::new(Views::new(first.state().clone(), first.index()));
         Ok(Self {
-            state: stored.state.as_ref().clone(),
-            applied: stored.meta.last_log_id,
-            membership: stored.meta.last_membership.clone(),
-            recorder: Some(Recorder::start(stored, views.clone())?),
+            state: first.state().as_ref().clone(),
+            applied: first.meta().last_log_id,
+            membership: first.meta().last_membership.clone(),
+            recorder: Some(Recorder::start(first, views.clone())?),
             snapshot: Current::default(),
             checkpoint,
             views,
@@ -152,18 +152,18 @@ impl Machine {
             checkpoint.write(&meta, &state)?;
             reach(Point::AfterInstall, "");
             let store = recorder.finish()?.store;
-            StoredState::write(store, meta, state)
+            Ok::<_, StoreError>(FirstState::Unwritten { store, meta, state })
         });
         let panicked = |e: tokio::task::JoinError| Damage::new("state store", e.to_string());
-        let stored = writing.await.map_err(panicked)??;
+        let first = writing.await.map_err(panicked)??;
         self.state = state.as_ref().clone();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         *lock(&self.snapshot) = Some((meta.clone(), state));
         self.views
             .clock_pushed(self.clock.observe(self.state.meta.clock));
-        self.views.replace(&self.state, stored.index());
-        self.recorder = Some(Recorder::start(stored, self.views.clone())?);
+        self.views.replace(&self.state, first.index());
+        self.recorder = Some(Recorder::start(first, self.views.clone())?);
         Ok(())
     }
 }

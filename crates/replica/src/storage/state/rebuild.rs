@@ -10,7 +10,7 @@ use std::sync::Arc;
 use evermint_core::id::InstallationId;
 
 use super::checkpoint::Checkpoint;
-use super::tables::{self, StoredState};
+use super::tables::{self, FirstState, StoredState};
 use crate::storage::durable::{Damage, Hold, Store, StoreError, remove};
 use crate::storage::log::scan::Head;
 
@@ -30,7 +30,7 @@ impl StorePlace<'_> {
         &self,
         checkpoint: &Checkpoint,
         head: &Head,
-    ) -> Result<StoredState, StoreError> {
+    ) -> Result<FirstState, StoreError> {
         let purged = head.purged.map(|id| id.index);
         let covered = match checkpoint.check(purged) {
             Ok(meta) => meta.last_log_id.map(|id| id.index),
@@ -40,13 +40,13 @@ impl StorePlace<'_> {
                 };
                 tracing::warn!(%damage, "writing the checkpoint again, from the state store");
                 checkpoint.write(&stored.meta, &stored.state)?;
-                return Ok(stored);
+                return Ok(FirstState::Stored(stored));
             }
             Err(error) => return Err(error),
         };
         let reason = match Store::was_closed(self.path) {
             true => match self.read(head.installation, covered) {
-                Ok(stored) => return Ok(stored),
+                Ok(stored) => return Ok(FirstState::Stored(stored)),
                 Err(StoreError::Newer(newer)) => return Err(newer.into()),
                 Err(error) => error.to_string(),
             },
@@ -63,7 +63,8 @@ impl StorePlace<'_> {
         remove(self.path)?;
         let store = Store::open(self.path, self.cache, self.hold.clone())?;
         tables::set_installation(&store, head.installation)?;
-        StoredState::write(store, meta, Arc::new(state))
+        let state = Arc::new(state);
+        Ok(FirstState::Unwritten { store, meta, state })
     }
 
     /// Reads the store, which has to have the entries up to `needed`.

@@ -13,7 +13,7 @@ use evermint_core::record::Key;
 use evermint_core::state::State;
 
 use super::layout;
-use super::tables::{SUMMARY_KEY, StoredState, encode_summary};
+use super::tables::{FirstState, SUMMARY_KEY, StoredState, encode_summary};
 use crate::raft::SnapshotMeta;
 use crate::raft::digests::StateDigest;
 use crate::storage::durable::{Damage, StoreError};
@@ -50,17 +50,18 @@ pub(crate) struct Recorder {
 }
 
 impl Recorder {
-    /// Starts the thread.
+    /// Starts the thread. Changes wait in its queue until the store has the `first` state.
     ///
     /// # Errors
     /// [`StoreError::Io`] if there are too many threads.
-    pub(crate) fn start(stored: StoredState, views: Arc<Views>) -> Result<Self, StoreError> {
-        let writer = Writer { stored, views };
-        writer.publish_digest();
+    pub(crate) fn start(first: FirstState, views: Arc<Views>) -> Result<Self, StoreError> {
         let (queue, changes) = mpsc::channel();
         let thread = std::thread::Builder::new()
             .name("evermint-records".to_owned())
-            .spawn(move || writer.run(&changes))
+            .spawn(move || {
+                let stored = first.into_stored()?;
+                Writer { stored, views }.run(&changes)
+            })
             .map_err(StoreError::io("start the thread that writes records"))?;
         Ok(Self { queue, thread })
     }
@@ -84,6 +85,7 @@ impl Recorder {
 
 impl Writer {
     fn run(mut self, queue: &mpsc::Receiver<RecordChanges>) -> Result<StoredState, StoreError> {
+        self.publish_digest();
         let (mut next, mut synced) = (Instant::now(), Instant::now());
         while let Ok(mut changes) = queue.recv() {
             while !changes.are_compared() {

@@ -36,6 +36,45 @@ pub(crate) struct StoredState {
     pub(crate) digest: Digest,
 }
 
+/// The state with which a replica starts, or which it has from a snapshot.
+pub(crate) enum FirstState {
+    /// The store has it.
+    Stored(StoredState),
+    /// Only the checkpoint has it. Writing it into the store takes several times as long as reading it.
+    Unwritten {
+        store: Store,
+        meta: SnapshotMeta,
+        state: Arc<State>,
+    },
+}
+
+impl FirstState {
+    pub(crate) fn meta(&self) -> &SnapshotMeta {
+        match self {
+            Self::Stored(StoredState { meta, .. }) | Self::Unwritten { meta, .. } => meta,
+        }
+    }
+
+    pub(crate) fn state(&self) -> &Arc<State> {
+        match self {
+            Self::Stored(StoredState { state, .. }) | Self::Unwritten { state, .. } => state,
+        }
+    }
+
+    /// The index of the last entry in the state.
+    pub(crate) fn index(&self) -> Option<u64> {
+        self.meta().last_log_id.map(|id| id.index)
+    }
+
+    /// Writes the state into the store, unless it is there. Blocks.
+    pub(crate) fn into_stored(self) -> Result<StoredState, StoreError> {
+        match self {
+            Self::Stored(stored) => Ok(stored),
+            Self::Unwritten { store, meta, state } => StoredState::write(store, meta, state),
+        }
+    }
+}
+
 /// The summary of a table of records.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct TableSummary {
@@ -66,11 +105,7 @@ impl StoredState {
     }
 
     /// Replaces the state in the store. Blocks.
-    pub(crate) fn write(
-        store: Store,
-        meta: SnapshotMeta,
-        state: Arc<State>,
-    ) -> Result<Self, StoreError> {
+    fn write(store: Store, meta: SnapshotMeta, state: Arc<State>) -> Result<Self, StoreError> {
         store.set_sound(false);
         let old = generation(&store)?;
         // What an interrupted write has left.
