@@ -20,8 +20,8 @@ use crate::common::prompt::ProgressLine;
 use crate::common::value::{KeyValue, ValueReader, user_id};
 use crate::common::view::{Deletion, Deletions};
 use crate::common::{GetArgs, ListArgs, PAGE, all_pages};
+use crate::provider::calls::statics;
 use crate::provider::login::AppArgs;
-use crate::provider::statics;
 
 pub const EXAMPLES: &str = "\
 Examples:

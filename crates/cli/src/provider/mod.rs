@@ -1,29 +1,26 @@
 //! `evermint provider …`
 
+pub(crate) mod calls;
 pub mod discover;
 pub mod erasure;
 pub mod login;
 pub mod minted;
 pub mod view;
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use clap::{Args, Subcommand};
-use evermint_core::profile::Profile;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
-use crate::common::prompt::ProgressLine;
 use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::common::{GetArgs, ListArgs, delete_all, labels, queries};
+use crate::provider::calls::{change, register, statics};
 use crate::provider::discover::{Discovered, GoogleArgs, LocalHost};
-use crate::provider::minted::show_minted;
-use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT};
 use crate::refresh::revocation::CleanupArgs;
 use crate::refresh::{dry_run, refresh_status};
 use crate::{profile, refresh};
@@ -266,44 +263,6 @@ impl ProviderCommand {
     }
 }
 
-/// Returns the static credentials from the command line, and new expiries of credentials whose values stay.
-pub(crate) fn statics(
-    values: BTreeMap<String, String>,
-    ends: Vec<(String, u64)>,
-) -> Result<(
-    BTreeMap<String, v1::StaticCredential>,
-    BTreeMap<String, u64>,
-)> {
-    let mut ends = unique(ends)?;
-    let mut statics = BTreeMap::new();
-    for (key, value) in values {
-        let credential = v1::StaticCredential {
-            value,
-            expires_at_ms: ends.remove(&key),
-        };
-        statics.insert(key, credential);
-    }
-    Ok((statics, ends))
-}
-
-/// Returns the cluster's profile for that type, imported or built in.
-pub async fn profile(kind: &str, client: &ClientContext) -> Result<Profile> {
-    let known = profile::all(false, client).await?;
-    let lower = kind.to_ascii_lowercase();
-    let is_called = |p: &&v1::Profile| p.id == lower || p.aliases.contains(&lower);
-    let Some(found) = known.iter().find(is_called) else {
-        let ids: Vec<&str> = known.iter().map(|p| p.id.as_str()).collect();
-        return Err(usage(format!(
-            "no profile is called {kind:?}; there are {}",
-            ids.join(", ")
-        )));
-    };
-    let found = profile::one(found.id.clone(), client).await?.profile;
-    let parsed = evermint_profiles::read::parse(&found.unwrap_or_default().yaml);
-    let profile = parsed.into_iter().find_map(|(profile, _)| profile);
-    profile.with_context(|| format!("this program cannot read the profile {kind} of the cluster"))
-}
-
 async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<ExitCode> {
     let mut reader = ValueReader::default();
     let given = reader.secret(&args.credential)?;
@@ -315,7 +274,7 @@ async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<Exit
             ..Discovered::default()
         },
         None if args.from_existing => {
-            discover::existing(&LocalHost, &profile(&args.r#type, client).await?)?
+            discover::existing(&LocalHost, &calls::profile(&args.r#type, client).await?)?
         }
         None => Discovered::default(),
     };
@@ -349,43 +308,6 @@ async fn create(args: ProviderCreateArgs, client: &ClientContext) -> Result<Exit
     };
     let wait = (!args.mint.no_wait).then_some(args.mint.wait);
     register(request, wait, client).await
-}
-
-/// Registers a provider, waits for its first tokens, and shows it with them.
-pub async fn register(
-    request: v1::CreateProviderRequest,
-    wait: Option<Time>,
-    client: &ClientContext,
-) -> Result<ExitCode> {
-    let mut line = ProgressLine::default();
-    line.show(&format!("registering {}", request.name));
-    let wanted = request.labels.clone();
-    let answer = client.gateways.write(request).await?;
-    labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
-    drop(line);
-    let written = v1::GetProviderResponse {
-        provider: answer.provider,
-        position: answer.position,
-    };
-    show_minted("created", written, answer.refreshes, wait, client).await
-}
-
-/// Changes a provider, waits for tokens from new material, and shows it with them.
-pub async fn change(
-    request: v1::UpdateProviderRequest,
-    client: &ClientContext,
-) -> Result<ExitCode> {
-    let wanted = request.labels.clone();
-    let answer = client.gateways.write(request).await?;
-    labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
-    if answer.known_refresh_token {
-        note(KNOWN_TOKEN);
-    }
-    let written = v1::GetProviderResponse {
-        provider: answer.provider,
-        position: answer.position,
-    };
-    show_minted("updated", written, answer.refreshes, Some(WAIT), client).await
 }
 
 async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {

@@ -21,7 +21,8 @@ pub use webhook::*;
 
 use crate::audit::Origin;
 use crate::client::IdentityRule;
-use crate::id::RequestId;
+use crate::id::{CredentialId, RequestId, TicketId};
+use crate::mint::SealedMint;
 use crate::time::UnixMs;
 use crate::version::LEVEL_3;
 
@@ -261,5 +262,16 @@ impl CreateForSet {
                 | Command::CreateSandbox(_)
                 | Command::CreateClient(_)
         )
+    }
+}
+
+impl SealedMint {
+    /// The command that commits this result.
+    pub fn commit(self, credential: CredentialId, ticket: TicketId) -> Command {
+        Command::CommitMint(CommitMint {
+            credential,
+            ticket,
+            mint: self,
+        })
     }
 }

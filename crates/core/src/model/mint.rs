@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Command, CommitMint};
 use crate::credential::RefreshConfig;
 use crate::id::{CredentialId, CredentialKey, TicketId};
 use crate::secret::{Sealed, Secret};
@@ -147,17 +146,6 @@ pub struct SealedMint {
     /// [`Minted::settings`].
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub settings: BTreeMap<String, String>,
-}
-
-impl SealedMint {
-    /// The command that commits this result.
-    pub fn commit(self, credential: CredentialId, ticket: TicketId) -> Command {
-        Command::CommitMint(CommitMint {
-            credential,
-            ticket,
-            mint: self,
-        })
-    }
 }
 
 /// The input of one revocation.

@@ -13,7 +13,7 @@ use super::prepare::{here, prepare};
 use super::{discover, hosted};
 use crate::common::context::ClientContext;
 use crate::common::value::KeyValue;
-use crate::provider::{profile, statics};
+use crate::provider::calls::{profile, statics};
 use crate::refresh::replay_policy;
 
 #[derive(Args, Debug)]

@@ -12,7 +12,7 @@ use evermint_report::page::wall_ms;
 use super::draft::{Draft, setting};
 use super::prepare::material;
 use crate::common::context::ClientContext;
-use crate::provider;
+use crate::provider::calls;
 use crate::provider::minted::show_minted;
 use crate::refresh::mint_outcome::WAIT;
 
@@ -36,7 +36,7 @@ pub(super) async fn hand_over(
         replacement(&mut draft, refresh.clone(), ends)
     });
     let delete_config = draft.stale_settings();
-    let (credentials, _) = provider::statics(draft.credentials, Vec::from_iter(end))?;
+    let (credentials, _) = calls::statics(draft.credentials, Vec::from_iter(end))?;
     let (workspace, name) = (client.workspace.clone(), name.to_owned());
     if draft.known.is_none() {
         let request = v1::CreateProviderRequest {
@@ -48,7 +48,7 @@ pub(super) async fn hand_over(
             refresh: Some(refresh),
             ..Default::default()
         };
-        return provider::register(request, Some(WAIT), client).await;
+        return calls::register(request, Some(WAIT), client).await;
     }
     let update = v1::UpdateProviderRequest {
         workspace,
@@ -60,7 +60,7 @@ pub(super) async fn hand_over(
     };
     match replacement {
         Some(refresh) => replace(refresh, update, client).await,
-        None => provider::change(update, client).await,
+        None => calls::change(update, client).await,
     }
 }
 

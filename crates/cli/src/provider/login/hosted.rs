@@ -16,8 +16,8 @@ use super::browser::{Expected, Redirect};
 use super::draft::{Draft, setting};
 use super::prepare::prepare;
 use crate::common::context::ClientContext;
+use crate::provider::calls::statics;
 use crate::provider::minted::show_minted;
-use crate::provider::statics;
 use crate::refresh::mint_outcome::WAIT;
 
 /// Any free port of this computer.

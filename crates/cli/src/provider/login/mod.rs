@@ -31,7 +31,7 @@ use prepare::{Prepared, here};
 use url::Url;
 
 use crate::common::context::ClientContext;
-use crate::provider;
+use crate::provider::calls;
 
 pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> {
     let known = Draft::provider(&args.name, client).await?;
@@ -97,7 +97,7 @@ async fn profile(
             "add --type TYPE to create it with this login",
         ),
     })?;
-    let profile = provider::profile(kind, client).await?;
+    let profile = calls::profile(kind, client).await?;
     let is_type = |kind: &str| {
         let mut ids = profile.aliases.iter().chain([&profile.id]);
         ids.any(|id| id.as_str().eq_ignore_ascii_case(kind))

@@ -52,6 +52,15 @@ pub(super) fn user(
     fields.finish(|| connector.zip(user))
 }
 
+/// Decodes a request that has only a connector and a user.
+pub(super) fn connection(
+    workspace: &str,
+    name: &str,
+    id: &str,
+) -> Result<(ConnectorName, UserId), Error> {
+    user(RequestValidator::default(), workspace, name, id)
+}
+
 /// Puts the scopes of a login into its settings, unless there are none.
 pub(super) fn scopes(
     fields: &mut RequestValidator,

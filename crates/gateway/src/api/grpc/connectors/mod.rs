@@ -201,13 +201,8 @@ impl Connectors for Services {
         request: Request<v1::ConfirmLinkRequest>,
     ) -> Result<Response<v1::ConfirmLinkResponse>, Status> {
         let (call, request) = open(request)?;
-        let fields = RequestValidator::default();
-        let (connector, user) = decode::user(
-            fields,
-            &request.workspace,
-            &request.connector,
-            &request.user,
-        )?;
+        let (connector, user) =
+            decode::connection(&request.workspace, &request.connector, &request.user)?;
         let operations = Arc::clone(&self.operations);
         let written = logins::uninterrupted(async move {
             let confirmed = operations.confirm_link(&call, &connector, user, &request.confirmation);
@@ -227,13 +222,8 @@ impl Connectors for Services {
         request: Request<v1::GetConnectionRequest>,
     ) -> Result<Response<v1::GetConnectionResponse>, Status> {
         let (call, request) = open(request)?;
-        let fields = RequestValidator::default();
-        let (connector, user) = decode::user(
-            fields,
-            &request.workspace,
-            &request.connector,
-            &request.user,
-        )?;
+        let (connector, user) =
+            decode::connection(&request.workspace, &request.connector, &request.user)?;
         let found = self
             .operations
             .get_connection(&call, &connector, &user, request.consistent);
@@ -281,13 +271,8 @@ impl Connectors for Services {
         request: Request<v1::DeleteConnectionRequest>,
     ) -> Result<Response<v1::DeleteConnectionResponse>, Status> {
         let (call, request) = open(request)?;
-        let fields = RequestValidator::default();
-        let (connector, user) = decode::user(
-            fields,
-            &request.workspace,
-            &request.connector,
-            &request.user,
-        )?;
+        let (connector, user) =
+            decode::connection(&request.workspace, &request.connector, &request.user)?;
         let written = self
             .operations
             .delete_connection(&call, &connector, &user)
@@ -305,13 +290,8 @@ impl Connectors for Services {
         request: Request<v1::RotateConnectionRequest>,
     ) -> Result<Response<v1::RotateConnectionResponse>, Status> {
         let (call, request) = open(request)?;
-        let fields = RequestValidator::default();
-        let (connector, user) = decode::user(
-            fields,
-            &request.workspace,
-            &request.connector,
-            &request.user,
-        )?;
+        let (connector, user) =
+            decode::connection(&request.workspace, &request.connector, &request.user)?;
         let wait = Duration::from_millis(request.wait_ms);
         let written = self
             .operations

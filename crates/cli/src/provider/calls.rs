@@ -1,0 +1,94 @@
+//! The calls that registrations and logins share.
+
+use std::collections::BTreeMap;
+use std::process::ExitCode;
+
+use anyhow::{Context, Result};
+use evermint_core::profile::Profile;
+use evermint_process::duration::Time;
+use evermint_process::exit::usage;
+use evermint_process::stdio::note;
+use evermint_proto::v1;
+
+use crate::common::context::ClientContext;
+use crate::common::labels;
+use crate::common::prompt::ProgressLine;
+use crate::common::value::unique;
+use crate::profile;
+use crate::provider::minted::show_minted;
+use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT};
+
+/// Returns the static credentials from the command line, and new expiries of credentials whose values stay.
+pub(crate) fn statics(
+    values: BTreeMap<String, String>,
+    ends: Vec<(String, u64)>,
+) -> Result<(
+    BTreeMap<String, v1::StaticCredential>,
+    BTreeMap<String, u64>,
+)> {
+    let mut ends = unique(ends)?;
+    let mut statics = BTreeMap::new();
+    for (key, value) in values {
+        let credential = v1::StaticCredential {
+            value,
+            expires_at_ms: ends.remove(&key),
+        };
+        statics.insert(key, credential);
+    }
+    Ok((statics, ends))
+}
+
+/// Returns the cluster's profile for that type, imported or built in.
+pub(crate) async fn profile(kind: &str, client: &ClientContext) -> Result<Profile> {
+    let known = profile::all(false, client).await?;
+    let lower = kind.to_ascii_lowercase();
+    let is_called = |p: &&v1::Profile| p.id == lower || p.aliases.contains(&lower);
+    let Some(found) = known.iter().find(is_called) else {
+        let ids: Vec<&str> = known.iter().map(|p| p.id.as_str()).collect();
+        return Err(usage(format!(
+            "no profile is called {kind:?}; there are {}",
+            ids.join(", ")
+        )));
+    };
+    let found = profile::one(found.id.clone(), client).await?.profile;
+    let parsed = evermint_profiles::read::parse(&found.unwrap_or_default().yaml);
+    let profile = parsed.into_iter().find_map(|(profile, _)| profile);
+    profile.with_context(|| format!("this program cannot read the profile {kind} of the cluster"))
+}
+
+/// Registers a provider, waits for its first tokens, and shows it with them.
+pub(crate) async fn register(
+    request: v1::CreateProviderRequest,
+    wait: Option<Time>,
+    client: &ClientContext,
+) -> Result<ExitCode> {
+    let mut line = ProgressLine::default();
+    line.show(&format!("registering {}", request.name));
+    let wanted = request.labels.clone();
+    let answer = client.gateways.write(request).await?;
+    labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
+    drop(line);
+    let written = v1::GetProviderResponse {
+        provider: answer.provider,
+        position: answer.position,
+    };
+    show_minted("created", written, answer.refreshes, wait, client).await
+}
+
+/// Changes a provider, waits for tokens from new material, and shows it with them.
+pub(crate) async fn change(
+    request: v1::UpdateProviderRequest,
+    client: &ClientContext,
+) -> Result<ExitCode> {
+    let wanted = request.labels.clone();
+    let answer = client.gateways.write(request).await?;
+    labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
+    if answer.known_refresh_token {
+        note(KNOWN_TOKEN);
+    }
+    let written = v1::GetProviderResponse {
+        provider: answer.provider,
+        position: answer.position,
+    };
+    show_minted("updated", written, answer.refreshes, Some(WAIT), client).await
+}
