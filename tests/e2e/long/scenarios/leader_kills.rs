@@ -36,6 +36,9 @@ const BOUND: Duration = Duration::from_secs(30);
 /// Requests that were held for longer are dropped, because their tickets may expire before the response
 /// arrives.
 const HELD_MAX_MS: u64 = 1_500;
+/// How long other mints get to end before a kill.
+const QUIESCE_MAX: Duration = Duration::from_secs(1);
+const TRIES_MAX: usize = 20;
 
 /// Effects of one kill.
 struct Kill {
@@ -120,8 +123,14 @@ async fn kill_leader_in_flight(
     credentials: &[Refreshing],
 ) -> Kill {
     let admin = cluster.admin().clone();
-    // The leader may lose its leadership before it is killed; then try again.
+    // The leader may lose its leadership before it is killed, or other mints may be slow; then try again.
+    let mut tries = 0;
     let (leader, target, generation) = loop {
+        tries += 1;
+        assert!(
+            tries <= TRIES_MAX,
+            "no moment for a kill in {TRIES_MAX} tries"
+        );
         cluster.ready(BOUND).await;
         let leader = cluster.leader().await;
         let target = mint_in_flight(cluster, idp, credentials, leader).await;
@@ -162,7 +171,7 @@ async fn kill_leader_in_flight(
 }
 
 /// Waits until the issuer holds a request of the leader, and no other mint of it is incomplete. Returns the
-/// credential and its generation; `None` if it is not the leader any more.
+/// credential and its generation; `None` if it is not the owner any more, or if other mints are slow.
 async fn mint_in_flight(
     cluster: &Cluster,
     idp: &Idp,
@@ -177,8 +186,7 @@ async fn mint_in_flight(
     idp.held(&target.grant.client, BOUND).await;
     let before = target.status(admin).await;
     let is_its_own = before.ticket.as_ref().is_some_and(|t| t.replica == id);
-    quiesce(cluster, idp).await;
-    is_its_own.then_some((target, before.generation))
+    (is_its_own && quiesce(cluster, idp, leader).await).then_some((target, before.generation))
 }
 
 /// Returns the idle credential of replica `owner` with the oldest suitable token. After an interrupted mint,
@@ -204,21 +212,25 @@ async fn due_next(admin: &Admin, credentials: &[Refreshing], owner: u64) -> Refr
 }
 
 /// Holds all new requests before they are processed, and waits until all earlier ones are committed. Every
-/// open ticket then belongs to a held request.
-async fn quiesce(cluster: &Cluster, idp: &Idp) {
+/// open ticket then belongs to a held request. Returns `false` if that takes too long: a held request loses its
+/// ticket after a while, and the two would never match again.
+async fn quiesce(cluster: &Cluster, idp: &Idp, leader: usize) -> bool {
     idp.fault(Fault::everybody(Mode::HoldBefore)).await;
-    eventually("only held requests are open", BOUND, async || {
+    let started = Instant::now();
+    while started.elapsed() < QUIESCE_MAX {
         let held = held_by(idp).await;
-        let leader = cluster.leader().await;
-        let status = cluster.status(leader).await.ok_or("no status")?;
-        let tickets = status.counts.unwrap_or_default().tickets;
-        let same = held_by(idp).await == held;
-        match same && tickets == held.len() as u64 {
-            true => Ok(()),
-            false => Err(format!("{tickets} tickets, held: {held:?}")),
+        let counts = cluster
+            .status(leader)
+            .await
+            .and_then(|status| status.counts);
+        if counts.is_some_and(|counts| counts.tickets == held.len() as u64)
+            && held_by(idp).await == held
+        {
+            return true;
         }
-    })
-    .await;
+        tokio::time::sleep(Duration::from_millis(25)).await;
+    }
+    false
 }
 
 async fn held_by(idp: &Idp) -> BTreeSet<String> {
