@@ -55,6 +55,10 @@ workloadLogin:
   enabled: true
   apiServer: https://kubernetes.default.svc
 
+console:
+  # A service NAME-console on port 7446, with the certificate of the API. Add its host to `tls.dnsNames`.
+  enabled: false
+
 # More volumes of the replicas, such as a private CA for `issuers.ca_files`, or a directory for backups.
 extraVolumes: []
 extraVolumeMounts: []
@@ -63,6 +67,8 @@ networkPolicy:
   enabled: true
   # Peers that may call the API, besides the replicas; everybody if empty.
   clients: []
+  # Peers that may open the console; everybody if empty.
+  console: []
   # Peers that may read metrics; nobody if empty. Probes of the kubelet are always allowed.
   monitoring: []
 

@@ -95,13 +95,15 @@ fn all_value_files_render_valid_objects() {
     assert_eq!(kinds(&single), always);
     let default = rendered("helm/evermint/ci/default-values.yaml").unwrap();
     assert_eq!(default.len(), always.len() + 1, "a NetworkPolicy");
-    let optional = ["Certificate", "NetworkPolicy", "ServiceMonitor"];
+    let optional = ["Certificate", "NetworkPolicy", "Service", "ServiceMonitor"];
     let mut all = [&always[..], &optional].concat();
     all.sort_unstable();
     assert_eq!(kinds(&full), all);
     let has_key_file = |objects: &[Value]| format!("{objects:?}").contains("EVERMINT_KEK_FILE");
     assert!(has_key_file(&default));
     assert!(!has_key_file(&full), "a command prints the key");
+    let has_console = |objects: &[Value]| format!("{objects:?}").contains("0.0.0.0:7446");
+    assert!(has_console(&full) && !has_console(&default));
     assert!(format!("{full:?}").contains("/etc/corporate-ca"));
     assert!(!format!("{single:?}").contains("serviceAccountToken"));
     for wrong in [

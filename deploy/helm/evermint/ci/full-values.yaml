@@ -17,7 +17,9 @@ antiAffinity: hard
 nodeSelector: { kubernetes.io/os: linux }
 tolerations: [{ key: dedicated, operator: Exists }]
 serviceAccount: { annotations: { iam.gke.io/gcp-service-account: evermint@example.iam.gserviceaccount.com } }
+console: { enabled: true }
 networkPolicy:
+  console: [{ namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: ingress } } }]
   clients: [{ namespaceSelector: { matchLabels: { agents: "true" } } }]
   monitoring: [{ namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: monitoring } } }]
 serviceMonitor: { enabled: true, labels: { release: prometheus } }

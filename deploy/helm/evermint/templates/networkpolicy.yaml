@@ -21,6 +21,12 @@ spec:
             matchLabels: {{- include "evermint.selector" $ | nindent 14 }}
         {{- toYaml . | nindent 8 }}
       {{- end }}
+    {{- if (.Values.console | default dict).enabled }}
+    - ports: [{ port: console }]
+      {{- with .Values.networkPolicy.console }}
+      from: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
     {{- with .Values.networkPolicy.monitoring }}
     - ports: [{ port: admin }]
       from: {{- toYaml . | nindent 8 }}

@@ -24,3 +24,17 @@ spec:
     - { name: api, port: 7443, targetPort: api }
     - { name: peer, port: 7444, targetPort: peer }
     - { name: admin, port: 7445, targetPort: admin }
+{{- if (.Values.console | default dict).enabled }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "evermint.name" . }}-console
+  labels: {{- include "evermint.labels" . | nindent 4 }}
+spec:
+  # A session is in the memory of one replica.
+  sessionAffinity: ClientIP
+  selector: {{- include "evermint.selector" . | nindent 4 }}
+  ports:
+    - { name: console, port: 7446, targetPort: console, appProtocol: https }
+{{- end }}

@@ -69,6 +69,9 @@ spec:
             - { name: EVERMINT_ISSUERS_KUBERNETES_API, value: {{ $login.apiServer | default "https://kubernetes.default.svc" | quote }} }
             - { name: EVERMINT_ISSUERS_KUBERNETES_ACCOUNT, value: /etc/evermint/kubernetes }
             {{- end }}
+            {{- if (.Values.console | default dict).enabled }}
+            - { name: EVERMINT_CONSOLE_LISTEN, value: "0.0.0.0:7446" }
+            {{- end }}
             - { name: EVERMINT_LOG_FORMAT, value: json }
             # For commands in this container.
             - name: EVERMINT_GATEWAY
@@ -78,6 +81,9 @@ spec:
             - { name: api, containerPort: 7443 }
             - { name: peer, containerPort: 7444 }
             - { name: admin, containerPort: 7445 }
+            {{- if (.Values.console | default dict).enabled }}
+            - { name: console, containerPort: 7446 }
+            {{- end }}
           livenessProbe:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
