@@ -33,7 +33,7 @@ pub fn evermint_failpoints() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("EVERMINT_FAILPOINTS_BIN") {
         Some(path) => PathBuf::from(path),
-        None => built("evermint-failpoints", Some("failpoints")),
+        None => built("evermint-failpoints", Some("evermint/failpoints")),
     })
 }
 
@@ -88,8 +88,9 @@ fn build(profile_dir: &Path, name: &str, feature: Option<&str>) {
     };
     let target_dir = profile_dir.parent().expect("target/PROFILE");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    // With the features of the whole workspace, the libraries of `cargo test` are used again.
     let status = Command::new(cargo)
-        .args(["build", "--package", "evermint", "--bin", name])
+        .args(["build", "--workspace", "--bin", name])
         .args(feature.iter().flat_map(|feature| ["--features", feature]))
         .args(["--profile", profile, "--target-dir"])
         .arg(target_dir)
