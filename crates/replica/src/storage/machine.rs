@@ -131,7 +131,7 @@ impl Machine {
             keys: touched,
             meta: self.meta(),
         };
-        let recorder = self.recorder.take().ok_or_else(recorder::stopped)?;
+        let mut recorder = self.recorder.take().ok_or_else(recorder::stopped)?;
         if !recorder.write(changes) {
             return Err(recorder.finish().err().unwrap_or_else(recorder::stopped));
         }

@@ -80,12 +80,16 @@ impl TableRow {
 }
 
 /// The changes that turn the rows of `old` into those of `new`. `keys` has to contain each record that differs.
-pub(crate) fn changes(old: &State, new: &State, keys: &[Key]) -> Vec<TableChange> {
+pub(crate) fn changes<'a>(
+    old: &State,
+    new: &'a State,
+    keys: &[Key],
+) -> impl Iterator<Item = TableChange> + use<'a> {
     let rows = keys
         .iter()
         .flat_map(|key| [old, new].map(|state| TableRow::of(state, key)));
     let rows: BTreeSet<_> = rows.flatten().collect();
-    rows.iter().map(|row| row.change(new)).collect()
+    rows.into_iter().map(|row| row.change(new))
 }
 
 /// The changes that write `state` into an empty table.
@@ -153,7 +157,7 @@ mod tests {
             let proposals: Vec<_> = requests.into_iter().map(propose).collect();
             let old = self.state.clone();
             let (_, keys) = apply_all(&mut self.state, &proposals, UnixMs(1));
-            let changes = changes(&old, &self.state, &keys);
+            let changes: Vec<_> = changes(&old, &self.state, &keys).collect();
             let count = changes.len();
             self.table.extend(changes);
             self.table.retain(|_, value| value.is_some());

@@ -4,8 +4,7 @@
 //! So the changes of many entries are written together, each record once.
 
 use std::io;
-use std::sync::mpsc::TryRecvError;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -13,7 +12,8 @@ use evermint_core::record::Key;
 use evermint_core::state::State;
 
 use super::layout;
-use super::tables::{FirstState, SUMMARY_KEY, StoredState, encode_summary};
+use super::tables::{FirstState, StoredState, write_rows};
+use crate::mutex::lock;
 use crate::raft::SnapshotMeta;
 use crate::raft::digests::StateDigest;
 use crate::storage::durable::{Damage, StoreError};
@@ -23,7 +23,8 @@ use crate::storage::view::Views;
 /// synced at this interval, so that its dirty pages do not pile up in front of a sync of the log.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
-/// Interval between looks at the queue before a write. A thread that waited on it would be woken for each entry.
+/// Interval between checks whether the next write has to be early. A thread that waited for changes would be woken for
+/// each entry.
 const NAP: Duration = Duration::from_millis(20);
 
 /// The records are also written when the index of the newest entry is a multiple of this: replicas can compare only
@@ -37,6 +38,10 @@ pub(crate) struct RecordChanges {
     pub(crate) meta: SnapshotMeta,
 }
 
+/// The changes of one write, until the writer takes them. Newer changes are added, so the states between two writes do not
+/// stay in memory while the writer is behind.
+type PendingWrite = Arc<Mutex<Option<RecordChanges>>>;
+
 /// Writes changes to one table.
 struct Writer {
     stored: StoredState,
@@ -45,7 +50,9 @@ struct Writer {
 
 /// The thread of a [`Writer`]. It ends when this is dropped, after all changes are written.
 pub(crate) struct Recorder {
-    queue: mpsc::Sender<RecordChanges>,
+    queue: mpsc::Sender<PendingWrite>,
+    /// The last write in the queue, unless it is complete.
+    open: Option<PendingWrite>,
     thread: JoinHandle<Result<StoredState, StoreError>>,
 }
 
@@ -63,12 +70,31 @@ impl Recorder {
                 Writer { stored, views }.run(&changes)
             })
             .map_err(StoreError::io("start the thread that writes records"))?;
-        Ok(Self { queue, thread })
+        Ok(Self {
+            queue,
+            open: None,
+            thread,
+        })
     }
 
     /// Writes changes soon; `false` if an earlier write failed.
-    pub(crate) fn write(&self, changes: RecordChanges) -> bool {
-        self.queue.send(changes).is_ok()
+    pub(crate) fn write(&mut self, changes: RecordChanges) -> bool {
+        let pending = self.open.take().unwrap_or_default();
+        if !changes.are_compared() {
+            self.open = Some(pending.clone());
+        }
+        let mut content = lock(&pending);
+        let earlier = content.take();
+        let is_queued = earlier.is_some();
+        *content = Some(match earlier {
+            Some(earlier) => earlier.then(changes),
+            None => changes,
+        });
+        drop(content);
+        match is_queued {
+            true => !self.thread.is_finished(),
+            false => self.queue.send(pending).is_ok(),
+        }
     }
 
     /// Waits until all changes are written. Blocks.
@@ -76,7 +102,7 @@ impl Recorder {
     /// # Errors
     /// The error of the write that failed.
     pub(crate) fn finish(self) -> Result<StoredState, StoreError> {
-        drop(self.queue);
+        drop((self.queue, self.open));
         let ended = self.thread.join();
         let panicked = |_| Damage::new("records", "the record writer thread panicked");
         ended.map_err(panicked)?
@@ -84,17 +110,17 @@ impl Recorder {
 }
 
 impl Writer {
-    fn run(mut self, queue: &mpsc::Receiver<RecordChanges>) -> Result<StoredState, StoreError> {
+    fn run(mut self, queue: &mpsc::Receiver<PendingWrite>) -> Result<StoredState, StoreError> {
         self.publish_digest();
         let (mut next, mut synced) = (Instant::now(), Instant::now());
-        while let Ok(mut changes) = queue.recv() {
-            while !changes.are_compared() {
-                match queue.try_recv() {
-                    Ok(newer) => changes = changes.then(newer),
-                    Err(TryRecvError::Empty) if Instant::now() < next => std::thread::sleep(NAP),
-                    Err(_) => break,
-                }
+        while let Ok(pending) = queue.recv() {
+            let is_open = || Arc::strong_count(&pending) > 1;
+            while is_open() && Instant::now() < next {
+                std::thread::sleep(NAP);
             }
+            let Some(mut changes) = lock(&pending).take() else {
+                continue;
+            };
             next = Instant::now() + WRITE_EVERY;
             changes.keys.sort();
             changes.keys.dedup();
@@ -112,10 +138,13 @@ impl Writer {
     fn write(&mut self, changes: RecordChanges) -> Result<(), StoreError> {
         let stored = &mut self.stored;
         let rows = layout::changes(&stored.state, &changes.state, &changes.keys);
-        let mut staged = stored.table.stage(rows, &mut stored.digest)?;
-        let summary = encode_summary(&changes.meta, stored.digest);
-        staged.add_summary(&stored.table, SUMMARY_KEY, &summary);
-        stored.table.commit(staged)?;
+        write_rows(
+            &stored.store,
+            &stored.table,
+            rows,
+            &changes.meta,
+            &mut stored.digest,
+        )?;
         (stored.state, stored.meta) = (changes.state, changes.meta);
         self.publish_digest();
         Ok(())

@@ -18,13 +18,16 @@ use crate::raft::stored::{Members, StoredLogId};
 use crate::raft::{LogId, SnapshotMeta};
 use crate::storage::durable::{Damage, Digest, Store, StoreError, Table, TableChange};
 
-/// Maximum size of one batch while a whole state is written, in bytes.
-const INSTALL_BYTES: usize = 2 * 1024 * 1024;
+/// Maximum number of rows in one batch. sled copies a page for each row, and frees no copy before the batch ends.
+const BATCH_ROWS: usize = 256;
+
+/// A long write is synced after this many bytes, so that syncs of the log do not wait for all of it.
+const SYNC_BYTES: usize = 2 * 1024 * 1024;
 
 const GENERATION: &[u8] = b"machine";
 const INSTALLATION: &[u8] = b"installation";
 /// This key sorts before the keys of all [rows](layout).
-pub(super) const SUMMARY_KEY: &[u8] = b"!seal";
+const SUMMARY_KEY: &[u8] = b"!seal";
 
 /// A state, and the table that has it.
 pub(crate) struct StoredState {
@@ -111,10 +114,10 @@ impl StoredState {
         // What an interrupted write has left.
         store.drop_table(&table_name(old + 1))?;
         let table = store.table(&table_name(old + 1))?;
-        let digest = match meta.last_log_id {
-            Some(_) => write_rows(&store, &table, &meta, &state)?,
-            None => Digest::default(),
-        };
+        let mut digest = Digest::default();
+        if meta.last_log_id.is_some() {
+            write_rows(&store, &table, layout::rows(&state), &meta, &mut digest)?;
+        }
         let pointer = (old + 1).to_be_bytes().to_vec();
         store
             .meta()?
@@ -165,7 +168,7 @@ fn table_name(generation: u64) -> String {
     format!("sm-{generation}")
 }
 
-pub(super) fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
+fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
     encode(&TableSummary {
         applied: meta.last_log_id.map(StoredLogId::from),
         members: (&meta.last_membership).into(),
@@ -173,30 +176,29 @@ pub(super) fn encode_summary(meta: &SnapshotMeta, digest: Digest) -> Vec<u8> {
     })
 }
 
-/// Writes all records of a snapshot, and then their summary.
-fn write_rows(
+/// Writes rows, and then their summary. After an interruption, the table does not match its summary.
+pub(super) fn write_rows(
     store: &Store,
     table: &Table,
+    rows: impl IntoIterator<Item = TableChange>,
     meta: &SnapshotMeta,
-    state: &State,
-) -> Result<Digest, StoreError> {
-    let mut digest = Digest::default();
-    let mut changes: Vec<TableChange> = Vec::new();
-    let mut bytes = 0;
-    for (key, value) in layout::rows(state) {
-        bytes += value.as_ref().map_or(0, Vec::len);
-        changes.push((key, value));
-        if bytes >= INSTALL_BYTES {
-            let staged = table.stage(std::mem::take(&mut changes), &mut digest)?;
-            table.commit(staged)?;
+    digest: &mut Digest,
+) -> Result<(), StoreError> {
+    let (mut batch, mut unsynced) = (Vec::new(), 0);
+    for (key, value) in rows {
+        unsynced += value.as_ref().map_or(0, Vec::len);
+        batch.push((key, value));
+        if batch.len() == BATCH_ROWS || unsynced >= SYNC_BYTES {
+            table.commit(table.stage(std::mem::take(&mut batch), digest)?)?;
+        }
+        if unsynced >= SYNC_BYTES {
             store.sync()?;
-            bytes = 0;
+            unsynced = 0;
         }
     }
-    let mut staged = table.stage(changes, &mut digest)?;
-    staged.add_summary(table, SUMMARY_KEY, &encode_summary(meta, digest));
-    table.commit(staged)?;
-    Ok(digest)
+    let mut staged = table.stage(batch, digest)?;
+    staged.add_summary(table, SUMMARY_KEY, &encode_summary(meta, *digest));
+    table.commit(staged)
 }
 
 /// Reads all records back.
