@@ -10,7 +10,6 @@ use evermint_protocol::journal::Progress;
 use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, Owner};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
@@ -27,8 +26,8 @@ pub(crate) struct CredentialState {
     timer: Option<AbortOnDropHandle<()>>,
     abort: Option<oneshot::Sender<()>>,
     turn: Turn,
-    /// Proposals and the mint; aborted with the actor.
-    tasks: JoinSet<()>,
+    /// Proposals and the mint; aborted with the actor. Unlike a `JoinSet`, an empty one needs no memory.
+    tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 /// The state of the next mint in its issuer's queue.
@@ -68,7 +67,7 @@ impl Actor for CredentialActor {
             timer: None,
             abort: None,
             turn: Turn::None,
-            tasks: JoinSet::new(),
+            tasks: Vec::new(),
         }))
     }
 
@@ -85,7 +84,7 @@ impl Actor for CredentialActor {
 
 impl CredentialState {
     fn step(&mut self, myself: &ActorRef<CredentialMsg>, event: Event) {
-        while self.tasks.try_join_next().is_some() {}
+        self.tasks.retain(|task| !task.is_finished());
         if let Turn::Waiting { admitted, .. } = &mut self.turn
             && let Ok(admission) = admitted.try_recv()
         {
@@ -129,6 +128,10 @@ impl CredentialState {
         }
     }
 
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.push(AbortOnDropHandle::new(tokio::spawn(task)));
+    }
+
     fn run(&mut self, myself: &ActorRef<CredentialMsg>, action: Action) {
         let app = Arc::clone(&self.app);
         let send_event = {
@@ -140,7 +143,7 @@ impl CredentialState {
             Action::Propose(command) => {
                 let key = self.id.key.clone();
                 let points = points(&command);
-                self.tasks.spawn(async move {
+                self.spawn(async move {
                     if let Some((before, _)) = points {
                         reach(before, key.as_str());
                     }
@@ -189,7 +192,7 @@ impl CredentialState {
                     Turn::Admitted(admission) => Some(admission),
                     Turn::None | Turn::Waiting { .. } => None,
                 };
-                self.tasks.spawn(async move {
+                self.spawn(async move {
                     let minted = mint::run(&app, task, admission, aborted).await;
                     send_event(Event::Minted(minted));
                 });
