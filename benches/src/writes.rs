@@ -1,5 +1,6 @@
 //! Replicated durable writes per second, beside etcd, and beside a bare tonic server that stores nothing.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -76,7 +77,8 @@ fn middle(costs: Vec<Cost>) -> Cost {
     (median(samples), cpu[cpu.len() / 2])
 }
 
-/// Each client writes its own value again and again.
+/// Each client writes its own value again and again, to each member in turn. A single client with one member would measure
+/// whether that member is the leader.
 async fn writes(
     system: System,
     urls: &[String],
@@ -95,16 +97,16 @@ async fn writes(
             );
         }
     }
-    let workers = (0..clients).map(|n| (channels[n % channels.len()].clone(), n, 0));
+    let channels = Arc::new(channels);
+    let workers = (0..clients).map(|n| (n, 0));
     let before = cpu()?;
-    let sample = closed_loop(
-        workers.collect(),
-        step,
-        move |(member, n, count)| async move {
-            system.write(member.clone(), n, count).await?;
-            Ok((member, n, count + 1))
-        },
-    )
+    let sample = closed_loop(workers.collect(), step, move |(n, count): (usize, u64)| {
+        let member = channels[(n + count as usize) % channels.len()].clone();
+        async move {
+            system.write(member, n, count).await?;
+            Ok((n, count + 1))
+        }
+    })
     .await?;
     let writes = sample.per_second * step.as_secs_f64();
     let cpu = (cpu()? - before).div_f64(writes.max(1.0));
