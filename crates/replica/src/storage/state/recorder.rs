@@ -179,3 +179,54 @@ impl RecordChanges {
 pub(crate) fn stopped() -> StoreError {
     StoreError::io("write the records")(io::Error::other("an earlier write failed"))
 }
+
+#[cfg(test)]
+mod tests {
+    use evermint_core::id::Workspace;
+
+    use super::*;
+    use crate::raft::stored::StoredLogId;
+    use crate::storage::durable::{Hold, Store};
+
+    #[test]
+    fn large_changes_reach_the_store_and_the_states_between_writes_are_dropped() {
+        let dir = tempfile::tempdir().unwrap();
+        let hold = Hold::lock(dir.path()).unwrap();
+        let first = FirstState::Unwritten {
+            store: Store::open(&dir.path().join("store"), 1 << 20, hold).unwrap(),
+            meta: SnapshotMeta::default(),
+            state: Arc::default(),
+        };
+        let views = Arc::new(Views::new(Arc::default(), None));
+        let mut recorder = Recorder::start(first, views).unwrap();
+        let (mut state, mut given) = (State::default(), Vec::new());
+        for index in 1..DIGEST_EVERY {
+            let mut keys = Vec::new();
+            for n in 0..20 {
+                let workspace = Workspace::new(format!("w-{index}-{n}")).unwrap();
+                state.workspaces.insert(workspace.clone(), Arc::default());
+                keys.push(Key::Workspace(workspace));
+            }
+            let id = StoredLogId {
+                term: 1,
+                leader: 1,
+                index,
+            };
+            let meta = SnapshotMeta {
+                last_log_id: Some(id.into()),
+                ..SnapshotMeta::default()
+            };
+            let state = Arc::new(state.clone());
+            given.push(Arc::downgrade(&state));
+            assert!(recorder.write(RecordChanges { state, keys, meta }));
+        }
+        let kept = given.iter().filter(|state| state.strong_count() > 0);
+        assert!(
+            kept.count() <= 3,
+            "one is stored, one is being written, and one waits"
+        );
+        let read = StoredState::read(recorder.finish().unwrap().store).unwrap();
+        assert_eq!(read.index(), Some(DIGEST_EVERY - 1));
+        assert!(*read.state == state);
+    }
+}
