@@ -196,13 +196,15 @@ impl ReplicaState {
     /// never sees an older state. Such a reader does not wait for an election, but a replica that was paused or is
     /// behind asks the leader first.
     pub(crate) async fn admit_reader(&self, min_position: Position) -> Result<(), Error> {
+        if planted(Bug::NoReadBarrier) {
+            return Ok(());
+        }
         if self.check_staleness()? > RECENT {
             self.ensure_recent(RECENT).await?;
         }
         let max = self.limits.max_staleness;
         let applied = self.latest().meta.position;
-        let seen = (!planted(Bug::NoReadBarrier)).then_some(min_position);
-        match admit(applied, self.view.staleness(), seen, max) {
+        match admit(applied, self.view.staleness(), Some(min_position), max) {
             ReadDecision::Serve => Ok(()),
             ReadDecision::Refuse(unfit) => Err(unfit.into()),
             ReadDecision::WaitFor(position) => {

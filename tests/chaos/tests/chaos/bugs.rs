@@ -4,6 +4,7 @@
 //! CI runs only the scripts with defects; `just bugs` also runs them without.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
@@ -68,9 +69,8 @@ async fn broken(
     };
     let net = Network::Proxies(Proxies::up(3 + SPARES).await.unwrap());
     let failed = directed(settings, net, bug, script).await;
-    if bug.is_none() {
-        assert_eq!(failed, Vec::<String>::new(), "without any defect");
-    }
+    // A script that breaks off violates guarantees too, but not because of the defect.
+    assert_eq!(failed, Vec::<String>::new(), "the script with {bug:?}");
     let lines = history::read(dir.path()).unwrap();
     let broken: Vec<_> = check(&lines).iter().map(ToString::to_string).collect();
     say(&format!("{bug:?}: {broken:#?} {failed:#?}"));
@@ -88,28 +88,14 @@ async fn replayable(world: &Arc<World>) -> Result<(Credential, Place), String> {
     Ok((credential, place))
 }
 
-/// Copies a directory to a new one beside it.
+/// Copies a directory to a new one beside it, with its empty directories and its modes.
 fn copy(dir: &Path) -> io::Result<PathBuf> {
     let copy = dir.with_extension("copy");
-    for file in walk(dir)? {
-        let to = copy.join(file.strip_prefix(dir).unwrap());
-        fs::create_dir_all(to.parent().unwrap())?;
-        fs::copy(&file, to)?;
+    let status = Command::new("cp").arg("-a").arg(dir).arg(&copy).status()?;
+    match status.success() {
+        true => Ok(copy),
+        false => Err(io::Error::other(format!("cp: {status}"))),
     }
-    Ok(copy)
-}
-
-/// Returns all files below a directory.
-fn walk(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
-    for entry in fs::read_dir(dir)? {
-        let path = entry?.path();
-        match path.is_dir() {
-            true => files.extend(walk(&path)?),
-            false => files.push(path),
-        }
-    }
-    Ok(files)
 }
 
 /// Waits until a credential has a newer value.
