@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::raft::stored::{EncodedBatch, StoredLogId};
 use crate::raft::{Entry, LogId, Vote};
 use crate::storage::disk::DataDir;
-use crate::storage::durable::SyncPolicy;
+use crate::storage::durable::{Hold, SyncPolicy};
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::time::clock::{SharedClock, SystemClock};
@@ -38,6 +38,7 @@ const UPGRADE_INDEX: u64 = 50;
 pub struct BareStore {
     log: LogStore,
     machine: Machine,
+    hold: Hold,
     term: u64,
     next: u64,
 }
@@ -68,6 +69,7 @@ impl BareStore {
         let DataDir {
             mut log,
             mut machine,
+            hold,
             ..
         } = DataDir::open_blocking(dir, 1 << 20, policy, clock)?;
         log.reader
@@ -89,9 +91,17 @@ impl BareStore {
         Ok(Self {
             log,
             machine,
+            hold,
             term,
             next,
         })
+    }
+
+    /// Waits until the state store has the whole state, and is closed.
+    pub async fn close(self) {
+        let closed = self.hold.released();
+        drop(self);
+        closed.await;
     }
 
     /// Its content.

@@ -23,7 +23,11 @@ async fn main() -> anyhow::Result<()> {
         ["write", "large", dir] => Box::pin(write_large(Path::new(dir))).await,
         ["check", dir] => {
             match Box::pin(BareStore::open(Path::new(dir), SyncPolicy::Durable)).await {
-                Ok(store) => say(&show(store.contents())),
+                Ok(store) => {
+                    say(&show(store.contents()))?;
+                    Box::pin(store.close()).await;
+                    Ok(())
+                }
                 Err(Error::Damaged(damage)) => say(&format!("damaged: {damage}")),
                 Err(e) => Err(e).context("open"),
             }
