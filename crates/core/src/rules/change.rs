@@ -179,8 +179,9 @@ impl Credential {
         let Some(refresh) = &self.refresh else {
             return false;
         };
-        // An idle connection has no value.
+        // A mint for a narrowing leaves no value here, and an idle connection has none.
         let has_minted = self.value.iter().any(|v| v.position.0 > refresh.epoch.0)
+            || refresh.spent.as_ref().is_some_and(|s| s.holds_issued())
             || (self.is_connection() && !refresh.is_logging_in());
         let is_minting = self.open_ticket().is_some_and(|t| t.epoch == refresh.epoch);
         let is_refused =

@@ -38,6 +38,11 @@ impl SpentTokens {
         self.given.contains(&token) || self.issued.contains(&token)
     }
 
+    /// Whether the current token came with a response.
+    pub(crate) fn holds_issued(&self) -> bool {
+        self.holds_issued
+    }
+
     /// Records that the issuer replaced the current token.
     pub(crate) fn record(&mut self, token: Fingerprint) {
         let (list, max) = match self.holds_issued {

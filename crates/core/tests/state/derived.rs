@@ -8,6 +8,7 @@ use evermint_core::credential::{Credential, Phase, Verdict};
 use evermint_core::id::*;
 use evermint_core::mint::FailureClass;
 use evermint_core::revocation::Target;
+use evermint_core::spent::Fingerprint;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::{apply, bundle, derived};
 
@@ -30,8 +31,8 @@ fn delete(n: u128) -> Command {
 }
 
 impl World {
-    /// A grant that has minted, at an issuer with a revocation endpoint.
-    fn minted(strategy: Strategy) -> Self {
+    /// A grant at an issuer with a revocation endpoint.
+    fn unminted(strategy: Strategy) -> Self {
         let mut w = Self::at_level_3(ReplayPolicy::Strict);
         let mut config = config(strategy, ReplayPolicy::Strict);
         config.revoke_url = "https://issuer.example/revoke".to_owned();
@@ -41,6 +42,11 @@ impl World {
             material: BTreeMap::from([("refresh_token".to_owned(), sealed("rt-0"))]),
             expires_at: None,
         }));
+        w
+    }
+
+    fn minted(strategy: Strategy) -> Self {
+        let mut w = Self::unminted(strategy);
         w.done(w.claim(1));
         w.done(w.commit(1, "whole"));
         w
@@ -166,6 +172,32 @@ fn the_rotated_token_is_kept_whatever_becomes_of_the_narrowed_one() {
     assert!(w.has_refresh_token("rt-3"));
     assert_eq!(w.token().phase, Phase::Idle);
     assert!(w.state.revocations.is_empty());
+}
+
+#[test]
+fn a_grant_that_has_minted_only_for_a_narrowing_is_not_replaced_without_a_trial() {
+    let mut w = World::unminted(Strategy::OAuth2RefreshToken);
+    let a = w.narrowed(1, "a");
+    w.done(w.claim_for(&a, 1, true));
+    let mut answer = w.answer_for(&a, 1, "rt-1");
+    answer.mint.spent = Some(Fingerprint(0));
+    w.done(Command::CommitMint(answer));
+    assert_eq!(w.token().value, None);
+
+    let refresh = w.token().refresh.clone().unwrap();
+    w.done(Command::ReplaceGrant(Box::new(ReplaceGrant {
+        configure: ConfigureRefresh {
+            credential: token(),
+            config: refresh.config.as_ref().clone(),
+            material: BTreeMap::from([("refresh_token".to_owned(), sealed("mistyped"))]),
+            expires_at: None,
+        },
+        based_on: Some(refresh.revision()),
+        token: Some(Fingerprint(9)),
+        is_stored_token: false,
+    })));
+    assert!(w.has_refresh_token("rt-1"));
+    assert!(w.token().trial().is_some());
 }
 
 #[test]
