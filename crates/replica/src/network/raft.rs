@@ -221,15 +221,22 @@ impl RaftNetworkV2<TypeConfig> for PeerLink {
     {
         Box::pin(async move {
             if self.streams {
-                let client = self.client(TrafficClass::Raft).map_err(failed)?;
-                match self.appends().open(client).await {
+                let opened = match self.client(TrafficClass::Raft) {
+                    Ok(client) => self.appends().open(client).await,
+                    Err(status) => Err(status),
+                };
+                match opened {
                     Ok(stream) => {
                         let results = stream.send(input.boxed());
                         return Ok(results.map(|result| result.map_err(failed)).boxed());
                     }
                     // A replica of release 8c0609e gets one call for each append.
                     Err(status) if status.code() == Code::Unimplemented => {}
-                    Err(status) => return Err(failed(status)),
+                    Err(status) => {
+                        // openraft's backoff is part of `input`, which was not polled.
+                        tokio::time::sleep(self.network.retry).await;
+                        return Err(failed(status));
+                    }
                 }
             }
             stream_append_sequential(self, input, option).await

@@ -80,3 +80,25 @@ async fn the_last_replica_says_that_there_is_no_leader_and_no_majority() {
         }
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_pauses_between_its_tries_to_reach_a_follower() {
+    let mut fixture = Fixture::start(Duration::ZERO).await;
+    let (gone, healthy) = fixture.choose(false).await;
+    fixture.cluster.kill(gone);
+    fixture.set_token(healthy, "second").await;
+    let port = fixture.cluster.replica(gone).peer_port;
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", port))
+        .await
+        .unwrap();
+    let (until, mut tries) = (Instant::now() + Duration::from_secs(3), 0);
+    while Instant::now() < until
+        && tokio::time::timeout_at(until.into(), listener.accept())
+            .await
+            .is_ok()
+    {
+        tries += 1;
+    }
+    // Heartbeats and appends are each tried ten times a second.
+    assert!((1..200).contains(&tries), "{tries}");
+}
