@@ -133,7 +133,14 @@ impl Middleware {
             AllowedCallers::ClientOr(_) => {
                 wanted.purpose = Purpose::Token;
                 let reader = self.authenticator.identify_reader(&credentials, &wanted);
-                reader.await?
+                let caller = reader.await?;
+                if matches!(caller, Caller::Client(_)) {
+                    // It may have been deleted while this replica was paused or behind.
+                    let replica = &self.authenticator.replica;
+                    replica.prepare_read().await?;
+                    caller.check(&*replica.view)?;
+                }
+                caller
             }
             _ => self.authenticator.identify(&credentials, &wanted).await?,
         };

@@ -7,6 +7,7 @@ mod backup;
 mod bad_input;
 mod calls;
 mod cold_restart;
+mod connections;
 mod different_state;
 mod isolation;
 mod issuers;
