@@ -69,7 +69,11 @@ impl Binding {
     /// The decoded values of the fields in `path`; `None` if it is not a path of this method.
     pub(super) fn values(&self, path: &str) -> Option<Vec<(String, String)>> {
         let (template, verb) = split_verb(&self.template);
-        let (path, given_verb) = split_verb(path);
+        // The id of a user may have a colon, which many URL libraries leave as it is. No action follows such an id.
+        let (path, given_verb) = match self.template.ends_with("{user}") {
+            true => (path, None),
+            false => split_verb(path),
+        };
         if verb != given_verb || template.split('/').count() != path.split('/').count() {
             return None;
         }

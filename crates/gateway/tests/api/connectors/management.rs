@@ -124,15 +124,11 @@ async fn connections_are_listed_by_user_and_in_no_list_of_providers() {
     );
     assert_eq!(list("user_prefix=an").await, ["ann", "anna"]);
     assert_eq!(list("problems=true").await, ["bob"]);
-    done(
-        w.by(
-            &w.app,
-            Method::GET,
-            &format!("{CALENDAR}/connections/a%2Fb%3Ac"),
-            Value::Null,
-        )
-        .await,
-    );
+    // RFC 3986 §3.3 allows a colon in a segment.
+    for user in ["a%2Fb%3Ac", "a%2Fb:c"] {
+        let path = format!("{CALENDAR}/connections/{user}");
+        done(w.by(&w.app, Method::GET, &path, Value::Null).await);
+    }
 
     let get = async |path: &str| done(w.admin(Method::GET, path, Value::Null).await);
     let connector = &get(CALENDAR).await["connector"];
