@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use clap::Args;
+use evermint_core::cluster_ca::sha256;
+use evermint_core::connector::UserId;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 use prost::Message as _;
@@ -85,7 +87,7 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
 
 /// Errors never quote a line, because it contains a secret.
 fn parse(text: &str) -> Result<Vec<v1::ImportedGrant>> {
-    let (mut grants, mut users) = (Vec::new(), BTreeSet::new());
+    let (mut grants, mut users, mut tokens) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for (number, text) in (1..)
         .zip(text.lines())
         .filter(|(_, t)| !t.trim().is_empty())
@@ -99,6 +101,13 @@ fn parse(text: &str) -> Result<Vec<v1::ImportedGrant>> {
         }
         if !users.insert(line.user.clone()) {
             return Err(wrong("repeats the user of an earlier line"));
+        }
+        if let Err(problem) = line.user.parse::<UserId>() {
+            return Err(wrong(&format!("has a user that {problem}")));
+        }
+        // The cluster compares only the tokens of one request.
+        if !tokens.insert(sha256(line.refresh_token.as_bytes())) {
+            return Err(wrong("repeats the refresh token of an earlier line"));
         }
         let last_used = line.last_used_at.as_deref().map(moment).transpose();
         grants.push(v1::ImportedGrant {

@@ -321,6 +321,8 @@ async fn imported_grants_are_minted_when_they_are_read() {
     let lines = (0..501).map(line).collect::<Vec<_>>().join("\r\n");
     for wrong in [
         r#"{"user": "u", "refresh_token": "t", "config": "old-secret"}"#,
+        r#"{"user": "u", "refresh_token": "old-7"}"#,
+        r#"{"user": "u ", "refresh_token": "t"}"#,
         &line(7),
     ] {
         app.site.write("grants", &format!("{lines}\n{wrong}"));
