@@ -245,6 +245,11 @@ impl Node {
         status::of(&self.0.local, self.disk_bytes())
     }
 
+    /// Like [`status`](Self::status), with 0 for `disk_bytes`. It does not block on the disk, so it suits polling.
+    pub fn status_without_disk(&self) -> Status {
+        status::of(&self.0.local, 0)
+    }
+
     /// What keeps this replica from making progress.
     pub fn impairment(&self) -> Option<Impairment> {
         self.0.local.impairment()

@@ -175,7 +175,7 @@ pub(super) async fn poll_status(
             () = stop.cancelled() => return Ok(()),
             () = tokio::time::sleep(STATUS_EVERY) => {}
         }
-        let status = node.status().await;
+        let status = node.status_without_disk();
         if let Some(why) = status.stopped {
             return Err(anyhow!(why));
         }
