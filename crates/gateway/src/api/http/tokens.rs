@@ -64,7 +64,7 @@ impl Names {
 }
 
 /// The parameters of the query.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 pub(super) struct Parameters {
     #[serde(default)]
     workspace: String,
@@ -115,7 +115,10 @@ async fn answer(
     head: &Parts,
 ) -> Result<Response, Error> {
     let mut fields = RequestValidator::default();
-    let query = Query::<Parameters>::try_from_uri(&head.uri);
+    let query = match head.uri.query() {
+        Some(_) => Query::try_from_uri(&head.uri),
+        None => Ok(Query(Parameters::default())),
+    };
     let query = query.map_err(|problem| fields.problem("query", problem.body_text()));
     let parameters = query.ok().map(|query| query.0);
     let given = parameters.as_ref().map_or("", |p| &p.workspace);
@@ -210,7 +213,7 @@ fn encode(token: &LiveToken, headers: &HeaderMap) -> Result<Response, Error> {
     };
     // The generation alone does not identify a value: a new provider with an old name starts again at 1.
     let tag = format!("\"{}.{}\"", token.generation, token.position);
-    if let Ok(tag) = HeaderValue::from_str(&tag) {
+    if let Ok(tag) = HeaderValue::try_from(tag) {
         response.headers_mut().insert(header::ETAG, tag);
     }
     Ok(response)
