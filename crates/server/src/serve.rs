@@ -45,7 +45,10 @@ impl ServeArgs {
 /// Runs a replica until SIGTERM or SIGINT.
 pub async fn run(args: ServeArgs) -> Result<ExitCode> {
     let settings = args.settings()?;
-    log_to_stderr(settings.log_format, &settings.log_filter)?;
+    log_to_stderr(
+        settings.log_format,
+        &without_heartbeats(&settings.log_filter),
+    )?;
     #[cfg(feature = "failpoints")]
     tracing::warn!("{}", evermint_failpoint::MARK);
     let mut stop = Stop::new()?;
@@ -104,4 +107,15 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
         ),
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// openraft logs each heartbeat at the level `info`, ten times a second. A filter has to name it to get those lines.
+fn without_heartbeats(filter: &str) -> String {
+    let is_info = filter
+        .split(',')
+        .any(|part| part.eq_ignore_ascii_case("info"));
+    match is_info && !filter.contains("openraft") {
+        true => format!("{filter},openraft::core::raft_core=warn"),
+        false => filter.to_owned(),
+    }
 }

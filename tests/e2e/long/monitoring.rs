@@ -81,9 +81,13 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
     let denied = http.get(url).basic_auth("nobody", Some("wrong")).send();
     let denied = denied.await.unwrap();
     assert_eq!(denied.status().as_u16(), 401);
+    // These replicas log everything from `info` on.
+    assert!((0..cluster.len()).all(|n| !cluster.replica(n).log().contains("cmd: Heartbeat")));
     let mut expected = documented();
     // It has a series for each connector with users.
     expected.remove("evermint_connections");
+    // It has one for each impaired replica; `partial::disks` reads it.
+    expected.remove("evermint_replica_impaired");
     let all = eventually("all metrics are there", BOUND, async || {
         let mut all = String::new();
         for n in 0..cluster.len() {
@@ -93,10 +97,7 @@ async fn replicas_show_each_documented_metric_without_a_complaint_of_promtool() 
         }
         match metrics(&all) == expected {
             true => Ok(all),
-            false => Err(format!(
-                "{:?}",
-                metrics(&all).symmetric_difference(&expected)
-            )),
+            false => Err(format!("{:?}", &metrics(&all) ^ &expected)),
         }
     })
     .await;
