@@ -85,6 +85,7 @@ impl Residence {
 bootstrap_expect = {expect}
 peers = [{peers}]
 insecure_network = true
+insecure_loopback = true
 max_staleness = {max_staleness}
 
 [api]

@@ -330,7 +330,7 @@ async fn a_cut_stream_is_logged_with_the_option_that_cut_it() {
 async fn orphans_of_a_command_are_reaped() {
     let (gateway, _api, state) = start().await;
     // The grandchild's parent ends first, so the agent has to reap the grandchild.
-    let script = "(sleep 0.1 & echo $!) ; while :; do sleep 0.05; done";
+    let script = "(sleep 0.1 & echo $!) ; while kill -0 $PPID; do sleep 0.05; done";
     let command = agent(&gateway, state.path(), &[], &["sh", "-c", script]);
     let (mut child, _lines, grandchild) = speaking(command).await;
     let gone = async {
