@@ -1,5 +1,6 @@
 //! `evermint apply`, `diff` and `export`: the objects of a cluster as files.
 
+mod conflicts;
 pub mod export;
 mod files;
 mod format;
@@ -138,6 +139,10 @@ impl ApplyArgs {
             client,
         };
         let plan = sender.plan().await?;
+        let problems = conflicts::secret_files(&files, &plan);
+        if !problems.is_empty() {
+            return Err(files::refusal(&problems));
+        }
         let grants: Vec<_> = obsolete
             .iter()
             .filter(|(_, has_grant)| **has_grant)

@@ -87,8 +87,9 @@ fn object(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistak
     let known = schema["properties"].as_object();
     for (key, value) in node.entries() {
         let inner = match known {
-            // `routes:` without entries says nothing.
-            Some(known) if known.contains_key(&key.text) && value.is_null() => continue,
+            _ if schema.get("patternProperties").is_some() && key.text.starts_with("x-") => {
+                continue;
+            }
             Some(known) if known.contains_key(&key.text) => &known[&key.text],
             Some(known) => {
                 let names: Vec<&str> = known.keys().map(String::as_str).collect();
@@ -101,6 +102,18 @@ fn object(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistak
             }
             None => &schema["additionalProperties"],
         };
+        if is_empty_restriction(value, inner) {
+            let told = format!(
+                "{} is empty, so it would restrict nothing; fill it in, or leave it out",
+                key.text
+            );
+            mistakes.push((key.line, told));
+            continue;
+        }
+        // `routes:` without entries says nothing.
+        if known.is_some() && value.is_null() {
+            continue;
+        }
         let value = convert(value, inner, &key.text, mistakes);
         object.insert(key.text.clone(), value);
     }
@@ -112,6 +125,19 @@ fn object(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mistak
         mistakes.push((node.line, format!("{name} needs the field {missing}")));
     }
     object.into()
+}
+
+/// A template with a missing value must not give a sandbox the whole token. The schema has a minimum size for such fields.
+fn is_empty_restriction(node: &YamlNode, schema: &Value) -> bool {
+    let is_empty = match &node.value {
+        YamlValue::Scalar { text, .. } => node.is_null() || text.is_empty(),
+        YamlValue::List(items) => items.is_empty(),
+        YamlValue::Map(entries) => entries.is_empty(),
+    };
+    is_empty
+        && ["minLength", "minItems", "minProperties"]
+            .iter()
+            .any(|key| schema.get(key).is_some())
 }
 
 /// Writes a tree as YAML in one line, without anchors.

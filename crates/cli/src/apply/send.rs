@@ -1,6 +1,6 @@
 //! Sends the objects to the cluster in batches: first to learn what would change, then to change it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
@@ -8,6 +8,7 @@ use evermint_proto::v1;
 use evermint_proto::v1::resource_result::Action;
 use prost::Message as _;
 
+use super::conflicts::{self, Results, Room};
 use super::files::{Files, Kind, ObjectName, refusal};
 use super::request::providers_of;
 use crate::common::context::ClientContext;
@@ -20,8 +21,6 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How long objects are sent again while the cluster has no leader.
 const RETRY_FOR: Duration = Duration::from_secs(30);
 const RETRY_EVERY: Duration = Duration::from_millis(500);
-
-pub(super) type Results<'f> = BTreeMap<&'f ObjectName, v1::ResourceResult>;
 
 pub(super) struct Sender<'f> {
     pub(super) files: &'f Files,
@@ -39,6 +38,7 @@ impl<'f> Sender<'f> {
         let (mut results, mut line) = (Results::new(), ProgressLine::default());
         let mut pending: Vec<_> = self.files.objects.keys().collect();
         pending.reverse();
+        let mut room = Room::new();
         while let Some(first) = pending.last().copied() {
             line.bar("comparing", results.len(), self.files.objects.len());
             // A dry run leaves nothing, so each call repeats the changes that its objects depend on.
@@ -55,11 +55,17 @@ impl<'f> Sender<'f> {
             }
             // More profiles than a batch holds must not stop the run.
             batch.extend(pending.pop_if(|name| *name == first));
-            for (name, result) in self.send(batch.into_iter().collect(), true).await? {
+            for (name, result) in self
+                .send(batch.into_iter().collect(), Some(&mut room))
+                .await?
+            {
                 results.entry(name).or_insert(result);
             }
         }
-        match self.problems(&results).as_slice() {
+        let mut problems = self.problems(&results);
+        problems.extend(conflicts::shared_grants(self.files, &results));
+        problems.extend(conflicts::beyond_quotas(self.files, &results, &room));
+        match problems.as_slice() {
             [] => Ok(results),
             problems => Err(refusal(problems)),
         }
@@ -120,7 +126,7 @@ impl<'f> Sender<'f> {
                 bytes += self.files.objects[name].resource.encoded_len();
                 batch.push(name);
             }
-            let results = self.send(batch, false).await?;
+            let results = self.send(batch, None).await?;
             let problems = self.problems(&results);
             for (name, result) in results {
                 done(name, result);
@@ -147,7 +153,12 @@ impl<'f> Sender<'f> {
         told.collect()
     }
 
-    async fn send(&self, mut batch: Vec<&'f ObjectName>, dry_run: bool) -> Result<Results<'f>> {
+    /// With `dry_run`, nothing changes, and it gets the room of the workspace.
+    async fn send(
+        &self,
+        mut batch: Vec<&'f ObjectName>,
+        mut dry_run: Option<&mut Room>,
+    ) -> Result<Results<'f>> {
         let workspace = batch
             .iter()
             .map(|name| name.workspace.as_str())
@@ -162,9 +173,14 @@ impl<'f> Sender<'f> {
                     .map(|name| self.files.objects[*name].resource.clone())
                     .collect(),
                 set: self.set.to_owned(),
-                dry_run,
+                dry_run: dry_run.is_some(),
             };
             let answer = self.client.gateways.write_again(request).await?;
+            if let Some(room) = &mut dry_run {
+                room.entry(workspace.clone())
+                    .or_default()
+                    .extend(answer.room);
+            }
             results.extend(batch.iter().copied().zip(answer.results));
             batch.retain(|name| {
                 results

@@ -4,6 +4,43 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// The settings in which a provider remembers the options of its login.
+pub mod setting {
+    /// The login page, in place of the profile's.
+    pub const PAGE: &str = "authorization_endpoint";
+    /// The endpoint for a login on another device, in place of the profile's.
+    pub const DEVICE_PAGE: &str = "device_authorization_endpoint";
+    /// The scopes, separated by spaces.
+    pub const SCOPES: &str = "authorization_scopes";
+    /// The redirect URI that is registered at the issuer.
+    pub const REDIRECT_URI: &str = "authorization_redirect_uri";
+    /// `device` if the first login was on another device.
+    pub const FLOW: &str = "authorization_flow";
+    /// The URL of `--discover`.
+    pub const SERVER: &str = "discovery_url";
+    /// The issuer to which the client belongs: the only accepted `iss` of a redirect.
+    pub const ISSUER: &str = "authorization_issuer";
+    /// `required` if each redirect of that issuer has `iss`.
+    pub const RESPONSE_ISS: &str = "authorization_response_iss";
+    /// How the client was registered there.
+    pub const REGISTRATION: &str = "client_registration";
+    /// The identity provider for Cross-App Access.
+    pub const IDENTITY_PROVIDER: &str = "identity_provider";
+    /// `apply` keeps these although no file declares them.
+    pub const ALL: [&str; 10] = [
+        PAGE,
+        DEVICE_PAGE,
+        SCOPES,
+        REDIRECT_URI,
+        FLOW,
+        SERVER,
+        ISSUER,
+        RESPONSE_ISS,
+        REGISTRATION,
+        IDENTITY_PROVIDER,
+    ];
+}
+
 /// The differences of a service's login from [RFC 8252](https://www.rfc-editor.org/rfc/rfc8252).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

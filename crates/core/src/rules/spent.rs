@@ -102,7 +102,8 @@ fn entries(credential: Option<&Credential>) -> Vec<(u64, CredentialId)> {
     tokens.iter().map(entry).collect()
 }
 
-fn index_key(token: Fingerprint, config: &RefreshConfig) -> u64 {
+/// Identifies a token together with its client and its token endpoint.
+pub fn index_key(token: Fingerprint, config: &RefreshConfig) -> u64 {
     let client = config.material.get("client_id").map_or("", String::as_str);
     let mut hasher = Xxh3::new();
     hasher.update(&token.0.to_be_bytes());

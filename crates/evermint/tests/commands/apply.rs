@@ -475,3 +475,116 @@ async fn a_client_keeps_its_secret_through_updates_and_reads_providers_by_label(
     );
     site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_providers_get_no_copy_of_one_single_use_token() {
+    let site = Site::start().await;
+    let (_, crm) = with_grant(&site);
+    // More than a batch lies between them.
+    let others: String = (0..260)
+        .map(|n| format!("  - {{name: p{n}, type: generic-oauth2}}\n"))
+        .collect();
+    let text = format!("{crm}{others}---\n{}", crm.replace("crm", "zoo"));
+    site.write("e.yaml", &text);
+    refused(
+        &site.run(&["apply", "-f", "e.yaml"]),
+        &["e.yaml:273: provider zoo", "also that of provider crm"],
+    );
+    assert!(names(&site, &[]).is_empty());
+
+    let reusable = "credential_key: T\n      replay_policy: reusable";
+    site.write("e.yaml", &text.replace("credential_key: T", reusable));
+    assert_eq!(changes(&site, &["diff", "-f", "e.yaml"]).len(), 262);
+    assert_eq!(site.handle().history().records().count(), 0);
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quota_counts_for_all_files_together() {
+    let site = Site::start_by(|_, settings| settings.limit_credentials = 300).await;
+    let sandboxes: String = (0..301).map(|n| format!("  - name: s{n:03}\n")).collect();
+    site.write("e.yaml", &format!("sandboxes:\n{sandboxes}"));
+    refused(
+        &site.run(&["apply", "-f", "e.yaml"]),
+        &[
+            "nothing was changed",
+            "e.yaml:302: sandbox s300",
+            "room for 300",
+        ],
+    );
+    assert_eq!(site.json(&["sandbox", "list"])["sandboxes"], json!([]));
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_secret_of_a_client_is_neither_overwritten_nor_printed_for_a_wrong_file() {
+    let site = Site::start().await;
+    site.write("key.txt", "sk-1");
+    let apply = |a: &str, b: &str| {
+        let clients = format!(
+            "x-client: &client {{providers: [007]}}\n\
+             clients: [{{<<: *client, name: a, secret_file: {a}}}, {{<<: *client, name: b, secret_file: {b}}}]"
+        );
+        site.write("e.yaml", &format!("{STATIC}{clients}"));
+        site.run(&["apply", "-f", "e.yaml"])
+    };
+    refused(
+        &apply("a.txt", "./a.txt"),
+        &["e.yaml:8: client a: secret_file is also that of client b"],
+    );
+    refused(
+        &apply("a.txt", "key.txt/b"),
+        &["client b: secret_file cannot be written"],
+    );
+    assert!(names(&site, &[]).is_empty());
+
+    let applied = apply("a.txt", "new/b.txt");
+    let secret = std::fs::read_to_string(site.path().join("new/b.txt")).unwrap();
+    assert!(
+        applied.code == Some(0) && !applied.out.contains(&secret),
+        "{applied:#?}"
+    );
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rules_end_when_the_file_drops_them_but_not_when_a_value_is_missing() {
+    let site = Site::start().await;
+    site.write("key.txt", "sk-1");
+    let declare = |terms: &str| {
+        site.write(
+            "e.yaml",
+            &format!("{STATIC}sandboxes:\n- name: s\n  providers:\n  - name: 007\n    {terms}\n"),
+        );
+    };
+    let is_restricted = || {
+        site.done(&["sandbox", "get", "s"])
+            .out
+            .contains("read-only")
+    };
+    declare("access: read-only");
+    site.done(&["apply", "-f", "e.yaml"]);
+    for empty in [
+        "access:",
+        "access: ''",
+        "allow: []",
+        "narrow:",
+        "narrow: {}",
+    ] {
+        declare(empty);
+        refused(
+            &site.run(&["apply", "-f", "e.yaml"]),
+            &["e.yaml:11: ", "is empty"],
+        );
+    }
+    assert!(is_restricted());
+
+    declare("");
+    assert_eq!(
+        changes(&site, &["apply", "-f", "e.yaml"]),
+        ["update sandbox s"]
+    );
+    assert!(!is_restricted());
+    assert!(changes(&site, &["diff", "-f", "e.yaml"]).is_empty());
+    site.stop().await;
+}

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use evermint_core::client::limit;
 use evermint_core::command::{Command, ConfigureRefresh, CreateProvider};
 use evermint_core::id::{ProviderId, Workspace};
 use evermint_core::provider::Provider;
@@ -83,6 +84,27 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
         }
         _ => Ok(()),
     }
+}
+
+/// The rest of each quota for the kinds of objects that a workspace can have many of.
+pub(crate) fn free(
+    bounds: &Bounds,
+    state: &State,
+    workspace: &Workspace,
+) -> [(&'static str, usize); 4] {
+    let routes = state.routes.keys().filter(|(w, _)| w == workspace);
+    let sandboxes = state
+        .sandboxes
+        .values()
+        .filter(|s| s.workspace == *workspace);
+    let clients = state.clients.values().filter(|c| c.workspace == *workspace);
+    [
+        ("provider", bounds.providers, of(state, workspace).count()),
+        ("route", bounds.routes, routes.count()),
+        ("sandbox", bounds.sandboxes, sandboxes.count()),
+        ("client", limit::CLIENTS, clients.count()),
+    ]
+    .map(|(kind, max, count)| (kind, max.saturating_sub(count)))
 }
 
 fn of<'a>(state: &'a State, workspace: &'a Workspace) -> impl Iterator<Item = &'a Arc<Provider>> {

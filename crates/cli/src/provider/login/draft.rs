@@ -15,24 +15,7 @@ use crate::common::context::ClientContext;
 use crate::common::value::ValueReader;
 use crate::common::{ListArgs, queries};
 
-/// The settings in which a provider remembers the options of its login.
-pub(super) mod setting {
-    pub const PAGE: &str = "authorization_endpoint";
-    pub const DEVICE_PAGE: &str = "device_authorization_endpoint";
-    pub const SCOPES: &str = "authorization_scopes";
-    pub const REDIRECT_URI: &str = "authorization_redirect_uri";
-    /// `device` if the first login was on another device.
-    pub const FLOW: &str = "authorization_flow";
-    /// The URL of `--discover`.
-    pub const SERVER: &str = "discovery_url";
-    /// The issuer to which the client belongs.
-    pub const ISSUER: &str = "authorization_issuer";
-    /// `required` if each redirect of that issuer has `iss`.
-    pub const RESPONSE_ISS: &str = "authorization_response_iss";
-    /// How the client was registered there.
-    pub const REGISTRATION: &str = "client_registration";
-    pub const IDENTITY_PROVIDER: &str = "identity_provider";
-}
+pub(super) use evermint_core::profile::login::setting;
 
 pub(super) struct Draft {
     pub profile: Profile,

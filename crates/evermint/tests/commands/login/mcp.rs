@@ -168,3 +168,25 @@ async fn a_login_at_the_identity_provider_gives_tokens_for_the_server() {
     assert!(server.requests("/authorize").is_empty());
     site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn apply_leaves_the_login_of_a_declared_provider_as_it_is() {
+    let (site, service) = (Site::start().await, Service::start(|_| None).await);
+    let bare = "providers:\n- name: p\n  type: mcp\n  config: {MCP_HOST: 127.0.0.1}\n";
+    site.write("e.yaml", bare);
+    site.done(&["apply", "-f", "e.yaml"]);
+    service.log_in(&site, DISCOVER).await.unwrap();
+    let url = &service.url;
+    let with_client = format!(
+        "{bare}  refresh: {{credential_key: MCP_ACCESS_TOKEN, token_url: '{url}/token', \
+         material: {{client_id: client-0, resource: '{url}/mcp'}}}}"
+    );
+    for text in [bare, &with_client] {
+        site.write("e.yaml", text);
+        assert_eq!(site.done(&["diff", "-f", "e.yaml"]).out, "");
+        site.done(&["apply", "-f", "e.yaml"]);
+    }
+    service.log_in(&site, "").await.unwrap();
+    assert_eq!(service.received("/authorize", "client_id"), ["client-0"; 2]);
+    site.stop().await;
+}

@@ -22,17 +22,7 @@ use crate::operations::provider::material::Sorted;
 use crate::operations::provider::registration::{NewProvider, PlainValue, is_for, public};
 use crate::validate::{RequestValidator, entry};
 
-/// The settings that describe a login.
-pub(crate) mod setting {
-    /// The login page, in place of the profile's.
-    pub(crate) const PAGE: &str = "authorization_endpoint";
-    /// The scopes, separated by spaces.
-    pub(crate) const SCOPES: &str = "authorization_scopes";
-    /// The only accepted `iss` of a redirect.
-    pub(crate) const ISSUER: &str = "authorization_issuer";
-    /// `required` if the issuer sends `iss` with each redirect.
-    pub(crate) const RESPONSE_ISS: &str = "authorization_response_iss";
-}
+pub(crate) use evermint_core::profile::login::setting;
 
 const STRATEGY: Strategy = Strategy::OAuth2RefreshToken;
 

@@ -17,7 +17,7 @@ use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
-use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
+use evermint_core::spent::{Fingerprint, REFRESH_TOKEN, index_key};
 use evermint_core::state::State;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::version::LEVEL_3;
@@ -246,6 +246,17 @@ impl Operations {
         draft: &Draft,
     ) -> Result<Option<Command>, Error> {
         Ok(self.decide(state, workspace, draft)?.1)
+    }
+
+    /// Identifies the refresh token of a plan, unless the issuer accepts it any number of times.
+    pub(crate) fn grant_hash(
+        &self,
+        workspace: &Workspace,
+        plan: &Plan,
+    ) -> Result<Option<u64>, Error> {
+        let token = self.fingerprint(workspace, plan)?;
+        let token = token.filter(|_| plan.config.replay != ReplayPolicy::Safe);
+        Ok(token.map(|token| index_key(token, &plan.config)))
     }
 
     /// Refuses a refresh token that another credential of the workspace has spent with the same client.

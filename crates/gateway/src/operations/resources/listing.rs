@@ -1,5 +1,6 @@
 //! Lists the objects that files can declare.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use evermint_core::client::OAuthClient;
@@ -11,6 +12,7 @@ use evermint_core::state::State;
 use crate::auth::caller::Call;
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::Error;
+use crate::limits::quotas;
 use crate::operations::Operations;
 
 /// An object of the state.
@@ -94,6 +96,13 @@ impl<'s> Stored<'s> {
 }
 
 impl Operations {
+    /// How many more objects of each kind a workspace may hold.
+    pub(crate) fn room(&self, workspace: &Workspace) -> BTreeMap<String, u32> {
+        let free = quotas::free(&self.quotas, &self.state(), workspace);
+        free.map(|(kind, count)| (kind.to_owned(), count.try_into().unwrap_or(u32::MAX)))
+            .into()
+    }
+
     /// The newest state, for a caller who may list a workspace, or with `None` all.
     pub(crate) fn state_to_list(
         &self,

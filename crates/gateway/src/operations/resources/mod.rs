@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 mod listing;
+pub(crate) mod login;
 mod profile;
 pub(crate) mod provider;
 mod staging;

@@ -17,6 +17,7 @@ use evermint_seal::refresh_token::USER_FILE;
 use uuid::Uuid;
 
 use super::changes::{Applied, Changes, difference};
+use super::login;
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
@@ -45,12 +46,13 @@ type Kept = BTreeMap<CredentialId, BTreeSet<String>>;
 
 impl Operations {
     /// Creates or changes a provider. No issuer is asked: new material has to mint before it replaces a grant.
+    /// Also returns the [hashes](Self::grant_hash) of its refresh tokens.
     pub(crate) async fn apply_provider(
         &self,
         call: &Call,
         workspace: &Workspace,
         mut declared: DeclaredProvider,
-    ) -> Result<Applied, Error> {
+    ) -> Result<(Applied, Vec<u64>), Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
         let state = self.state();
         let stored = state.provider_named(workspace, &declared.new.name);
@@ -59,6 +61,9 @@ impl Operations {
         }
         let (kept, served) = self.fill_in(&state, stored.map(AsRef::as_ref), &mut declared)?;
         let id = stored.map_or_else(|| ProviderId(Uuid::new_v4().as_u128()), |p| p.id);
+        if let Some((stored, request)) = stored.zip(declared.new.refresh.as_mut()) {
+            login::keep_strategy(&state, stored, request);
+        }
         let (provider, values, first) = self.check_new(workspace.clone(), id, declared.new)?;
         // A stored secret keeps its use: material is never served, and a served value goes to no issuer.
         let is_served = |name: &String| values.keys().any(|key| key.as_str() == name.as_str());
@@ -66,7 +71,7 @@ impl Operations {
             let problem = "is not set, and the stored value has another use";
             return Err(error::invalid_field(&entry("credentials", name), problem));
         }
-        let mut plans = BTreeMap::new();
+        let (mut plans, mut grants) = (BTreeMap::new(), Vec::new());
         for mut request in first.into_iter().chain(declared.further) {
             let login = self.stored_login(&state, id, &mut request)?;
             let (credential, plan) =
@@ -76,6 +81,7 @@ impl Operations {
                 let problem = "is missing; for a login, leave out the material and use `evermint provider login`";
                 return Err(error::invalid_field(REFRESH_TOKEN, problem));
             }
+            grants.extend(self.grant_hash(workspace, &plan)?);
             let uses_stored = kept.get(&credential).into_iter().flatten().cloned();
             let uses_stored: BTreeSet<String> = uses_stored.chain(login).collect();
             if plans
@@ -110,13 +116,14 @@ impl Operations {
             values,
             plans,
         };
-        match stored {
+        let applied = match stored {
             None => self.create_declared(call, &permit, checked).await,
             Some(stored) => {
                 self.update_declared(call, &permit, &state, stored, checked, &kept)
                     .await
             }
-        }
+        };
+        Ok((applied?, grants))
     }
 
     /// Replaces empty secrets by the stored ones. Also returns each replaced credential, with whether it is served.
@@ -315,24 +322,13 @@ impl Operations {
             );
             return Err(error::invalid_field("type", &problem));
         }
-        // A login has stored settings with its grant, which no file declares.
-        let has_grant = |c: &Credential| {
-            c.refresh
-                .as_ref()
-                .is_some_and(|r| r.config.strategy.has_lasting_grant())
-        };
+        let has_grant = |credential: &Credential| login::has_grant(stored, credential);
         let found = self.profile_of(stored);
-        let of_login = |name: &str| {
-            found
-                .as_ref()
-                .is_some_and(|found| found.profile().is_of_connection(name))
-        };
-        for (name, value) in stored.config.iter().filter(|(name, _)| of_login(name)) {
-            provider
-                .config
-                .entry(name.clone())
-                .or_insert_with(|| value.clone());
-        }
+        login::keep_settings(
+            found.as_ref().map(CatalogEntry::profile),
+            stored,
+            &mut provider,
+        );
         let mut changes = Changes::default();
         changes.compare("config", &stored.config, &provider.config);
         if !changes.is_empty() {
@@ -402,9 +398,13 @@ impl Operations {
         commands.extend(self.label_command(call, &provider, &stored.labels)?);
 
         let mut drafts = Vec::new();
-        for (credential, plan) in plans {
+        for (credential, mut plan) in plans {
             let (before, kept) = (changes.0.len(), &kept[&credential]);
             let keeps_token = kept.contains(REFRESH_TOKEN) || kept.contains(USER_FILE);
+            let known = state.credentials.get(&credential);
+            if let Some(refresh) = known.and_then(|known| known.refresh.as_ref()) {
+                login::keep_material(&refresh.config, &mut plan.config, keeps_token);
+            }
             let draft = Draft {
                 credential,
                 plan,

@@ -19,7 +19,7 @@ use crate::auth::caller::Call;
 use crate::error::Error;
 use crate::operations::Operations;
 use crate::operations::page::PageRequest;
-use crate::operations::resources::Stored;
+use crate::operations::resources::{Stored, login};
 use crate::validate::RequestValidator;
 
 /// A page ends after this many bytes, since profiles can be long.
@@ -90,10 +90,9 @@ fn exported(
             }
         }
         Stored::Provider(stored) => {
-            let mut refreshes = state
+            has_grant = state
                 .credentials_of(stored)
-                .filter_map(|c| c.refresh.as_ref());
-            has_grant = refreshes.any(|refresh| refresh.config.strategy.has_lasting_grant());
+                .any(|c| login::has_grant(stored, c));
             resource.provider = Some(provider(operations, state, stored)?);
         }
         Stored::Route(stored) => {

@@ -3,6 +3,7 @@
 mod export;
 mod objects;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use evermint_core::id::Workspace;
@@ -87,7 +88,13 @@ impl Resources for Services {
                 tokio::task::yield_now().await;
             }
         }
-        Ok(Response::new(v1::ApplyResourcesResponse { results }))
+        // Counting takes time for all objects.
+        let is_asked = request.dry_run && results.iter().any(|r| r.action() == Action::Create);
+        let room = match is_asked {
+            true => self.operations.room(&workspace),
+            false => BTreeMap::new(),
+        };
+        Ok(Response::new(v1::ApplyResourcesResponse { results, room }))
     }
 
     async fn export_resources(
@@ -182,10 +189,12 @@ impl Services {
             }
             (None, None, Some(provider), None, None, None) => {
                 let declared = declared_provider(provider)?;
-                operations
-                    .apply_provider(call, workspace, declared)
-                    .boxed()
-                    .await?
+                let applying = operations.apply_provider(call, workspace, declared);
+                let (applied, grants) = applying.boxed().await?;
+                return Ok(v1::ResourceResult {
+                    grant_hashes: grants.iter().map(|hash| format!("{hash:016x}")).collect(),
+                    ..result(applied)
+                });
             }
             (None, None, None, Some(route), None, None) => {
                 return objects::apply(self, call, workspace, route).boxed().await;

@@ -193,9 +193,11 @@ impl Declared for v1::DeclaredSandbox {
             }
         }
         for gone in &attached {
-            // Only a new attachment can be without the narrowing of the old one.
+            // Only a new attachment can be without the narrowing or the rules of the old one.
             let follows = |a: &v1::Attachment| {
-                a.provider == gone.provider && (gone.narrow.is_empty() || !a.narrow.is_empty())
+                a.provider == gone.provider
+                    && (gone.narrow.is_empty() || !a.narrow.is_empty())
+                    && (!has_rules(gone) || has_rules(a))
             };
             if !self.attachments.iter().any(follows) {
                 let detach = v1::DetachProviderRequest {
@@ -220,6 +222,12 @@ impl Declared for v1::DeclaredSandbox {
         }
         Ok(None)
     }
+}
+
+fn has_rules(attachment: &v1::Attachment) -> bool {
+    !(attachment.access.is_empty()
+        && attachment.rules.is_empty()
+        && attachment.deny_rules.is_empty())
 }
 
 fn is_whole(attachment: &v1::Attachment) -> bool {

@@ -1,0 +1,93 @@
+//! Problems that no single object shows. The cluster sees only one batch at a time, and no file.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use evermint_proto::v1;
+use evermint_proto::v1::resource_result::Action;
+
+use super::files::{Files, ObjectName};
+
+/// What a run would do with each object.
+pub(super) type Results<'f> = BTreeMap<&'f ObjectName, v1::ResourceResult>;
+
+/// How many more objects each workspace may hold, by workspace and kind.
+pub(super) type Room = BTreeMap<String, BTreeMap<String, u32>>;
+
+/// Single-use refresh tokens that a run would give to a second credential, as an anchor or a copied block does.
+pub(super) fn shared_grants(files: &Files, plan: &Results<'_>) -> Vec<String> {
+    let (mut holders, mut problems) = (BTreeMap::new(), Vec::new());
+    for (name, result) in plan {
+        let is_stored = result.action() == Action::Unchanged;
+        for hash in &result.grant_hashes {
+            if let Some((other, was_stored)) = holders.insert(hash, (name, is_stored))
+                && !(is_stored && was_stored)
+            {
+                problems.push(format!(
+                    "{}: {name}: its refresh token is also that of {other}, and a second use may revoke the grant; \
+                     authorize once for each, or set replay_policy: reusable if the issuer does not rotate it",
+                    files.objects[*name].place("")
+                ));
+            }
+        }
+    }
+    problems
+}
+
+/// The first new object of each kind for which its workspace has no room.
+pub(super) fn beyond_quotas(files: &Files, plan: &Results<'_>, room: &Room) -> Vec<String> {
+    let new: Vec<_> = created(plan).collect();
+    let kinds = new.chunk_by(|a, b| (&a.workspace, a.kind) == (&b.workspace, b.kind));
+    let problems = kinds.filter_map(|names| {
+        let free = *room.get(&names[0].workspace)?.get(&names[0].kind.to_string())?;
+        let name = *names.get(free as usize)?;
+        Some(format!(
+            "{}: {name}: the files add {} of this kind, and the workspace has room for {free}; use another workspace, or have the limit raised",
+            files.objects[name].place(""),
+            names.len()
+        ))
+    });
+    problems.collect()
+}
+
+/// Files that cannot take the secret of a new client, which is generated only once.
+pub(super) fn secret_files(files: &Files, plan: &Results<'_>) -> Vec<String> {
+    let mut users: BTreeMap<PathBuf, Vec<&ObjectName>> = BTreeMap::new();
+    for (name, declared) in &files.objects {
+        if let Some(path) = &declared.secret_file {
+            users.entry(absolute(path)).or_default().push(name);
+        }
+    }
+    let problems = created(plan).filter_map(|name| {
+        let declared = &files.objects[name];
+        let path = absolute(declared.secret_file.as_ref()?);
+        let problem = match users[&path].iter().find(|other| **other != name) {
+            Some(other) => format!("is also that of {other}"),
+            None => format!("cannot be written: {}", prepare(&path).err()?),
+        };
+        Some(format!(
+            "{}: {name}: secret_file {problem}",
+            declared.place("secret_file")
+        ))
+    });
+    problems.collect()
+}
+
+fn created<'f>(plan: &Results<'f>) -> impl Iterator<Item = &'f ObjectName> {
+    let new = plan.iter().filter(|(_, r)| r.action() == Action::Create);
+    new.map(|(name, _)| *name)
+}
+
+fn absolute(path: &Path) -> PathBuf {
+    let dir = path.parent().and_then(|dir| dir.canonicalize().ok());
+    dir.zip(path.file_name())
+        .map_or_else(|| path.to_owned(), |(dir, name)| dir.join(name))
+}
+
+/// Creates the directory of a file, and checks that it takes new files.
+fn prepare(path: &Path) -> std::io::Result<()> {
+    let dir = path.parent().filter(|_| !path.is_dir());
+    let dir = dir.ok_or(std::io::ErrorKind::IsADirectory)?;
+    std::fs::create_dir_all(dir)?;
+    tempfile::tempfile_in(dir).map(drop)
+}
