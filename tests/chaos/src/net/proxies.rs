@@ -140,13 +140,14 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the place whose process has a socket with this local port.
-    fn owner(&self, port: u16) -> Option<Place> {
+    /// Returns the place whose process has the connection from `port` to `proxy`. Connections to different
+    /// destinations can have the same local port.
+    fn owner(&self, port: u16, proxy: u16) -> Option<Place> {
         let sockets = fs::read_to_string("/proc/net/tcp").ok()?;
-        let local = format!("0100007F:{port:04X}");
+        let ends = [port, proxy].map(|port| format!("0100007F:{port:04X}"));
         let inode = sockets.lines().find_map(|line| {
             let columns: Vec<&str> = line.split_ascii_whitespace().collect();
-            (columns.get(1)? == &local).then(|| columns.get(9).copied())?
+            (columns.get(1..3)? == ends).then(|| columns.get(9).copied())?
         })?;
         let link = format!("socket:[{inode}]");
         let holds = |pid: u32| {
@@ -168,8 +169,9 @@ async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>)
     while let Ok((stream, from)) = listener.accept().await {
         let shared = Arc::clone(&shared);
         open.spawn(async move {
+            let proxy = stream.local_addr().map_or(0, |address| address.port());
             let (port_of, looked) = (from.port(), Arc::clone(&shared));
-            let look = tokio::task::spawn_blocking(move || looked.owner(port_of));
+            let look = tokio::task::spawn_blocking(move || looked.owner(port_of, proxy));
             let Ok(Ok(Some(from))) = tokio::time::timeout(LOOK, look).await else {
                 return;
             };
