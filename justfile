@@ -17,7 +17,7 @@ test-long *SUITES:
 
 # Write the generated pages of the docs again
 docs:
-    UPDATE_DOCS=1 cargo test --workspace -- the_page_about_ the_table_in_the_docs
+    UPDATE_DOCS=1 cargo test --workspace -- the_page_about_ _in_the_docs
 
 # A release archive: target/package/evermint-VERSION-TARGET.tar.gz
 dist:
