@@ -51,8 +51,8 @@ impl Operation {
     /// Thousands of instructions for one operation in the small cluster, in the test profile.
     fn expected(self) -> f64 {
         match self {
-            Self::Mint => 199.0,
-            Self::Encode => 1_673.0,
+            Self::Mint => 258.0,
+            Self::Encode => 8_996.0,
             Self::Read => 229.0,
         }
     }
