@@ -42,7 +42,7 @@ pub struct Proposal {
 pub struct Batch {
     /// The leader's cluster clock when it appended the entry.
     pub at: UnixMs,
-    /// Applied in this order. Each proposal gets its own [`Position`].
+    /// Applied in this order. Each proposal gets its own position.
     pub proposals: Vec<Proposal>,
 }
 

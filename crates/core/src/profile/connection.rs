@@ -10,7 +10,7 @@ use super::refusal::fits;
 use super::{Format, Profile, limit, template};
 
 impl Profile {
-    /// Whether a refresh of the profile has [`LoginRules`] or requires scopes.
+    /// Whether a refresh of the profile has rules for its login or requires scopes.
     pub fn has_login_rules(&self) -> bool {
         let mut specs = self.credentials.iter().flat_map(|c| &c.refresh);
         specs.any(|spec| spec.scopes_required || !spec.login.is_default())

@@ -359,7 +359,7 @@ settings! {
     /// Certificate authorities in PEM, in addition to the system's.
     #[arg(long, value_delimiter = ',', value_name = "FILE,…", help_heading = "Issuers")]
     value issuers_ca_files: Vec<PathBuf> = Vec::new();
-    /// API server of the Kubernetes cluster in which this replica runs: https://kubernetes.default.svc. It gives the keys
+    /// API server of the Kubernetes cluster in which this replica runs: `https://kubernetes.default.svc`. It gives the keys
     /// for the cluster's service account tokens.
     #[arg(long, value_name = "URL", help_heading = "Issuers")]
     maybe issuers_kubernetes_api: String = None;
