@@ -344,6 +344,20 @@ impl World {
         }
     }
 
+    /// A limit of G7: a right clock of which the leader in `slot` has only delayed readings looks behind, and can form a
+    /// majority with one that was set back. That excuses a late `stamp`, up to the delay.
+    pub(crate) fn note_delayed_walls(&mut self, slot: Slot, stamp: UnixMs) {
+        let delays = self.replicas[slot].wall_delays.iter();
+        let of_right_clocks = delays.filter(|(from, _)| !self.set.contains(from));
+        let delay = of_right_clocks.map(|(_, delay)| *delay).max();
+        let late = UnixMs(EPOCH + self.now).since(stamp);
+        let excused = late.min(delay.unwrap_or_default());
+        if !self.set.is_empty() && excused > self.wall_delay.max(CLOCK_ERROR) {
+            self.wall_delay = excused;
+            self.coverage.note("stamps that delayed readings put back");
+        }
+    }
+
     /// G7: a replica that serves bundles does not use an old time, as long as most wall clocks are right.
     pub(crate) fn check_clock(&mut self, slot: Slot, staleness: Duration) {
         if self.most_walls_set {
@@ -360,7 +374,7 @@ impl World {
         // as its slow clock made it. Clocks are at most 4 % slow.
         let replica = &self.replicas[slot];
         let drift = Duration::from_millis((self.now - replica.clock_right_at) / 25);
-        let bound = staleness + staleness / 100 + CLOCK_ERROR + drift;
+        let bound = staleness + staleness / 100 + CLOCK_ERROR + drift + self.wall_delay;
         if late > bound {
             return self.broken(
                 "G7",
@@ -502,7 +516,12 @@ impl World {
                 return true;
             }
             let before = healed.newest.get(&c.id).copied().unwrap_or_default();
-            let minted = c.generation.0 > 0 && c.touched > before;
+            // A request that the issuer handled too late has ended the grant, and only the next mint can show that.
+            let material = refresh.material.get("refresh_token");
+            let has_ended = material
+                .and_then(|m| RefreshToken::parse(&m.ciphertext))
+                .is_some_and(|t| self.spoiled.contains(&t.family) && !self.issuer.accepts(t));
+            let minted = c.generation.0 > 0 && c.touched > before && !has_ended;
             !refresh.health.is_final && !minted && derived::blocking_parent(state, c).is_none()
         };
         let credential = state.credentials.values().find(unsettled)?;

@@ -210,6 +210,7 @@ impl World {
                 .coverage
                 .note("leaders that did not know the cluster time yet");
         };
+        self.note_delayed_walls(slot, clock);
         let committed = self.consensus.state().meta.position;
         let leader = &mut self.replicas[slot];
         let (holder, boot) = (ReplicaId(to as u64), leader.hardware.read(self.now).boot);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use evermint_core::command::{Command, CorrectClock, Proposal};
 use evermint_core::id::{CredentialId, InstallationId, Position, RequestId, SessionId};
@@ -20,7 +21,7 @@ use evermint_protocol::recovery::recover;
 
 use crate::config::Slot;
 use crate::consensus::apply_entry;
-use crate::hardware::{Hardware, Time};
+use crate::hardware::{EPOCH, Hardware, Time};
 use crate::issuer::Fate;
 use crate::membership::Observations;
 use crate::mutant::Mutant;
@@ -68,6 +69,8 @@ pub(crate) struct Replica {
     pub(crate) correction: ClockCorrection,
     /// The wall clocks of other machines.
     pub(crate) walls: BTreeMap<Slot, PeerWall>,
+    /// The least delay of their readings, which only the checks know.
+    pub(crate) wall_delays: BTreeMap<Slot, Duration>,
     pub(crate) freshness: Freshness,
     /// The newest position that a leader has reported as settled.
     pub(crate) settled: Position,
@@ -96,7 +99,7 @@ impl Replica {
     pub(crate) fn new(
         hardware: Hardware,
         installation: InstallationId,
-        lost_after: std::time::Duration,
+        lost_after: Duration,
     ) -> Self {
         Self {
             hardware,
@@ -118,6 +121,7 @@ impl Replica {
             clock: ClusterClock::new(),
             correction: ClockCorrection::default(),
             walls: BTreeMap::new(),
+            wall_delays: BTreeMap::new(),
             freshness: Freshness::new(lost_after),
             settled: Position(0),
             leases: Leases::new(MonoMs(0)),
@@ -162,6 +166,9 @@ impl Replica {
         let boot = self.hardware.read(now).boot;
         let known = self.walls.entry(from).or_insert(PeerWall::new(wall, boot));
         known.heard(wall, boot);
+        let delay = UnixMs(EPOCH + now).since(wall);
+        let least = self.wall_delays.entry(from).or_insert(delay);
+        *least = delay.min(*least);
     }
 }
 
@@ -221,7 +228,7 @@ impl World {
     /// Starts a process in `slot`.
     pub(crate) fn start(&mut self, slot: Slot) {
         let session = self.session();
-        let lost_after = std::time::Duration::from_millis(self.config.lost_after);
+        let lost_after = Duration::from_millis(self.config.lost_after);
         // The applied state is not synced: the process starts with an older one, and catches up.
         let behind = self.rng.below(20);
         let reload = self.rng.chance(100);
@@ -245,6 +252,7 @@ impl World {
         replica.clock.observe(replica.state.meta.clock, boot);
         replica.correction = ClockCorrection::default();
         replica.walls.clear();
+        replica.wall_delays.clear();
         replica.freshness = Freshness::new(lost_after);
         replica.settled = Position(0);
         replica.disk = DiskWatch::default();
@@ -357,7 +365,7 @@ impl World {
             return;
         }
         let mut touched = BTreeSet::new();
-        let mut push = std::time::Duration::ZERO;
+        let mut push = Duration::ZERO;
         let boot = self.replicas[slot].hardware.read(self.now).boot;
         let mut state = self.replicas[slot].state.as_ref().clone();
         for index in from..upto {

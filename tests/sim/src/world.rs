@@ -79,6 +79,8 @@ pub struct World {
     pub(crate) set: BTreeSet<Slot>,
     /// Whether at least half of the voters had their wall clocks set at some time.
     pub(crate) most_walls_set: bool,
+    /// The most that delayed readings, together with clocks that were set, have put a leader's time back.
+    pub(crate) wall_delay: std::time::Duration,
     /// Set when the faults have ended.
     pub(crate) healed: Option<Healed>,
     pub(crate) coverage: Coverage,
@@ -283,6 +285,7 @@ impl World {
             removing: None,
             set: BTreeSet::new(),
             most_walls_set: false,
+            wall_delay: std::time::Duration::ZERO,
             healed: None,
             coverage: Coverage::default(),
             broken: None,
