@@ -48,6 +48,12 @@ pub(crate) enum Done {
     Leave(String),
 }
 
+/// Adds the warnings of an answer to the note about it.
+pub(crate) fn with_warnings(note: &str, warnings: &[String]) -> String {
+    let add = |note, warning| format!("{note} Warning: {warning}.");
+    warnings.iter().fold(note.to_owned(), add)
+}
+
 type Show = dyn Fn(Visit) -> BoxFuture<'static, Result<Form, Status>> + Send + Sync;
 type Run = dyn Fn(Visit, Typed) -> BoxFuture<'static, Result<Done, Rejected>> + Send + Sync;
 

@@ -6,7 +6,7 @@ use evermint_proto::v1;
 use tonic::Status;
 
 use super::show;
-use crate::form::{Done, Form, Rejected, Typed, pairs_text};
+use crate::form::{Done, Form, Rejected, Typed, pairs_text, with_warnings};
 use crate::html::field::{Field, Kind};
 use crate::objects::profiles;
 use crate::visit::Visit;
@@ -100,12 +100,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         true => "Saved. The credential knew this refresh token, so its grant stays.",
         false => "Saved.",
     };
-    let note = saved
-        .warnings
-        .iter()
-        .fold(note.to_owned(), |note, warning| {
-            format!("{note} Warning: {warning}.")
-        });
+    let note = with_warnings(note, &saved.warnings);
     Ok(Done::Page(show::page(&visit, name), note))
 }
 

@@ -8,7 +8,7 @@ use evermint_proto::v1;
 use tonic::Status;
 
 use super::{login, show};
-use crate::form::{Done, Form, Rejected, Typed};
+use crate::form::{Done, Form, Rejected, Typed, with_warnings};
 use crate::html::field::{Field, Kind};
 use crate::html::html;
 use crate::html::sheet::{Group, Sheet};
@@ -226,7 +226,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         refresh,
         ..Default::default()
     };
-    visit.call(request).await?;
-    let note = format!("Added provider {name}.");
+    let added = visit.call(request).await?;
+    let note = with_warnings(&format!("Added provider {name}."), &added.warnings);
     Ok(Done::Page(show::page(&visit, &name), note))
 }

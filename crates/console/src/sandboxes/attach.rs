@@ -5,7 +5,7 @@ use tonic::Status;
 
 use super::forms::about;
 use super::show;
-use crate::form::{Done, Form, Rejected, Typed, pairs_text};
+use crate::form::{Done, Form, Rejected, Typed, pairs_text, with_warnings};
 use crate::html::field::Field;
 use crate::objects::{name_field, provider_names};
 use crate::visit::Visit;
@@ -98,10 +98,12 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         expected_version: Some(sandbox.version),
         wait_ms: MINT_WAIT_MS,
     };
-    let note = match visit.call(request).await?.attached {
+    let set = visit.call(request).await?;
+    let note = match set.attached {
         true => format!("Attached {provider}."),
         false => format!("Saved the terms of {provider}."),
     };
+    let note = with_warnings(&note, &set.warnings);
     Ok(Done::Page(show::page(&visit, &sandbox.name), note))
 }
 

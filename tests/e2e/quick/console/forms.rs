@@ -157,3 +157,19 @@ async fn a_long_list_has_pages_and_a_search() {
     let calls = ended.target("Calls of an ended sandbox with this name");
     assert_eq!(calls, "/calls?workspace=default&sandbox=ended");
 }
+
+#[tokio::test]
+async fn the_first_narrowing_of_a_grant_warns() {
+    let replica = Replica::start().await;
+    let admin = replica.admin().await;
+    let provider = json!({
+        "name": "crm", "type": "generic-oauth2", "config": {"client_id": "app"},
+        "credentials": {"refresh_token": {"value": "first"}},
+        "refresh": {"token_url": format!("{}/token", replica.issuer.url), "scopes": ["read", "write"]},
+    });
+    replica.post("/v1/providers", provider).await;
+    let page = admin.submit("/sandbox/new", &[("name", "box")]).await;
+    let terms = [("attachment.narrow", "scope=read")];
+    let page = admin.submit(&page.target("Attach"), &terms).await;
+    page.shows(200, "narrow the whole grant");
+}
