@@ -1,5 +1,7 @@
 """Tools that know nothing but the OpenAPI document of a running replica."""
 
+import json
+import re
 import shutil
 import subprocess
 import sys
@@ -103,6 +105,42 @@ def test_a_generated_typescript_client_creates_a_provider_and_reads_its_token(st
     run("node_modules/.bin/tsc", *options, "client.ts", cwd=tmp_path)
     token = run("node", "client.js", cluster.gateways[0], cluster.admin_token, f"{cluster.service.url}/token", cwd=tmp_path)
     assert token.strip() == cluster.service.token
+
+
+LIST_BY_LABEL = """
+import sys
+from generated import AuthenticatedClient
+from generated.api.providers import list_providers
+found = list_providers.sync(client=AuthenticatedClient(*sys.argv[1:]), label=["team=sales"], page_size=5)
+print(*(provider.name for provider in found.providers))
+"""
+
+
+def test_a_generated_python_client_lists_providers_by_label(start, tmp_path):
+    cluster = start(1)
+    for name, team in [("crm", "sales"), ("pager", "ops")]:
+        provider = {"name": name, "type": "generic", "labels": {"team": team}, "credentials": {"TOKEN": {"value": "t"}}}
+        cluster.request("POST", "/v1/providers", provider)
+    (tmp_path / "openapi.json").write_bytes(httpx.get(f"{cluster.gateways[0]}/openapi.json", trust_env=False).content)
+    (tmp_path / "config.yaml").write_text("post_hooks: []")
+    options = ["--path=openapi.json", "--config=config.yaml", "--meta=none", "--output-path=generated"]
+    run(sys.executable, "-m", "openapi_python_client", "generate", *options, "--fail-on-warning", cwd=tmp_path)
+    assert run(sys.executable, "-c", LIST_BY_LABEL, cluster.gateways[0], cluster.admin_token, cwd=tmp_path) == "crm\n"
+
+
+def test_the_guides_curl_repeats_a_write_until_the_replica_is_back(start, tmp_path):
+    cluster = start(1)
+    cluster.add_provider("crm")
+    blocks = re.findall(r"```sh\n(.*?)```", (HERE / "../../../docs/guides/json-api.md").read_text(), re.DOTALL)
+    script = f"EVERMINT_GATEWAY={cluster.gateways[0]}\n{blocks[0].splitlines()[0]}\n{blocks[1]}"
+    (tmp_path / "user").mkdir()
+    (tmp_path / "user/admin-token").write_text(cluster.admin_token)
+    cluster.kill(0)
+    with subprocess.Popen(["bash", "-ec", script], cwd=tmp_path / "user", stderr=subprocess.PIPE, text=True) as curl:
+        assert any("curl: (7)" in line for line in curl.stderr)
+        cluster.launch(0)
+        assert curl.wait(150) == 0
+    assert json.loads((tmp_path / "user/client.json").read_text())["secret"]
 
 
 def test_a_write_is_answered_again_after_its_replica_was_killed_and_after_a_restart_of_all(start):
