@@ -518,7 +518,7 @@ pub fn explain(url: &str, status: &Status) -> anyhow::Error {
             "`evermint provider refresh delete` first, or reconfigure the refresh"
         }
         (_, "material-refused") => {
-            "correct the credential and run the command again; an issuer may take two minutes to know a new secret"
+            "correct that and run the command again; an issuer may take two minutes to know a new secret or role"
         }
         (_, "ticket-outstanding") => AFTER_THE_MINT,
         (_, "login-failed") => "run the command again, and log in",
