@@ -361,7 +361,7 @@ async fn a_bad_refresh_is_refused_and_the_field_named() {
         (
             "a token endpoint that is not allowed",
             v1::ConfigureRefreshRequest {
-                token_url: "http://169.254.169.254/".to_owned(),
+                token_url: "http://issuer.invalid/".to_owned(),
                 ..good()
             },
             &["token_url must be an https URL"],
