@@ -488,7 +488,9 @@ fn the_page_about_strategies_lists_their_material() {
          A strategy is the way in which a token is minted, and its *material* is what it needs for that. Profiles fill in\n\
          most of it. Give the rest to `evermint provider refresh configure` as `--material` or `--secret-material`.\n",
     );
+    let mut first_with = BTreeMap::new();
     for strategy in Strategy::ALL {
+        let mut shared = BTreeMap::<String, Vec<String>>::new();
         page += &format!(
             "\n## {strategy}\n\nSource of the tokens: {}.\n",
             strategy.about()
@@ -508,7 +510,22 @@ fn the_page_about_strategies_lists_their_material() {
             };
             let secret = if field.secret { "yes" } else { "" };
             let about = field.about.replace('|', "\\|");
-            page += &format!("| `{}` | {required} | {secret} | {about} |\n", field.name);
+            let row = format!("| `{}` | {required} | {secret} | {about} |\n", field.name);
+            let first = *first_with.entry(row.clone()).or_insert(strategy);
+            if first == strategy || field.secret || !required.is_empty() {
+                page += &row;
+            } else {
+                shared
+                    .entry(first.to_string())
+                    .or_default()
+                    .push(format!("`{}`", field.name));
+            }
+        }
+        for (first, names) in shared {
+            page += &format!(
+                "| {} |  |  | as for [{first}](#{first}) |\n",
+                names.join(", ")
+            );
         }
     }
     let path = concat!(

@@ -9,7 +9,28 @@ const HEAD: &str = "# API reference
 
 Generated from [the protos](../../proto/evermint/v1); each replica serves the same as `/openapi.json`.
 [The JSON API](../guides/json-api.md) explains logins, pages, errors and retries.
+
+Each method names its path, who may call it, and which of these common fields it has:
+
+| in | field | type | |
+| --- | --- | --- | --- |
+| request | `workspace` | string | Empty means `default`. |
+| request | `all_workspaces` | boolean | Needs an empty `workspace`. |
+| request | `consistent` | boolean | Asks the leader first, so that the answer contains all earlier writes. |
+| request | `page_size` | integer | 100 by default, at most 1000. |
+| request | `page_token` | string | The `next_page_token` of the page before. |
+| answer | `next_page_token` | string | Empty on the last page. |
+| answer | `position` | integer | The place of this write in the replicated history, or how far a read has seen it. |
 ";
+
+/// A field's name, schema and description.
+type Field<'a> = (&'a str, &'a Json, &'a Json);
+
+/// Whether the table in [`HEAD`] says all about a field.
+fn is_common(place: &str, (name, schema, about): &Field<'_>) -> bool {
+    let place = if place == "answer" { place } else { "request" };
+    text(about).is_empty() && HEAD.contains(&format!("| {place} | `{name}` | {} |", kind(schema)))
+}
 
 fn text(json: &Json) -> &str {
     json.as_str().unwrap_or_default()
@@ -44,10 +65,7 @@ fn kind(schema: &Json) -> String {
 }
 
 /// A row for each field with a description. The others share a row for each type.
-fn table_rows<'a>(
-    place: &str,
-    fields: impl Iterator<Item = (&'a str, &'a Json, &'a Json)>,
-) -> String {
+fn table_rows<'a>(place: &str, fields: impl Iterator<Item = Field<'a>>) -> String {
     let mut rows: Vec<(String, String, String)> = Vec::new();
     for (name, schema, about) in fields {
         let (kind, about) = (kind(schema), text(about).replace('|', "\\|"));
@@ -62,39 +80,43 @@ fn table_rows<'a>(
     rows.collect()
 }
 
-fn rows(place: &str, schema: &Json) -> String {
-    let fields = entries(&schema["properties"]);
-    table_rows(
-        place,
-        fields.map(|(name, field)| (name.as_str(), field, &field["description"])),
-    )
+fn fields(schema: &Json) -> impl Iterator<Item = Field<'_>> {
+    entries(&schema["properties"])
+        .map(|(name, field)| (name.as_str(), field, &field["description"]))
 }
 
 /// One method. The fields of its body and its answer stand in its table, and their types are added to `shown`.
 fn method(operation: &Json, line: &str, schemas: &Json, shown: &mut BTreeSet<String>) -> String {
     let (name, callers) = (text(&operation["summary"]), text(&operation["x-callers"]));
-    let mut page = format!("\n### {name}\n\n`{line}` · {callers}\n");
-    if let Some(about) = operation["description"].as_str() {
-        writeln!(page, "\n{about}").unwrap();
-    }
-    let mut table = String::new();
+    let (mut table, mut common) = (String::new(), Vec::new());
+    let mut add = |place: &str, fields: Vec<Field<'_>>| {
+        let (known, own): (Vec<_>, Vec<_>) = fields.into_iter().partition(|f| is_common(place, f));
+        common.extend(known.iter().map(|(name, ..)| format!("`{name}`")));
+        table += &table_rows(&format!("| {place} "), own.into_iter());
+    };
     for place in ["path", "query", "header"] {
         let all = operation["parameters"].as_array().unwrap().iter();
         // The path itself shows its parameters.
         let shown = all.filter(|p| {
             p["in"] == place && (place != "path" || !text(&p["description"]).is_empty())
         });
-        table += &table_rows(
-            &format!("| {place} "),
-            shown.map(|p| (text(&p["name"]), &p["schema"], &p["description"])),
-        );
+        let fields = shown.map(|p| (text(&p["name"]), &p["schema"], &p["description"]));
+        add(place, fields.collect());
     }
     let (body, answer) = (&operation["requestBody"], &operation["responses"]["200"]);
-    for (place, part) in [("| body ", body), ("| answer ", answer)] {
+    for (place, part) in [("body", body), ("answer", answer)] {
         if let Some(name) = target(&part["content"]["application/json"]["schema"]) {
-            table += &rows(place, &schemas[name]);
+            add(place, fields(&schemas[name]).collect());
             shown.insert(name.to_owned());
         }
+    }
+    let mut page = format!("\n### {name}\n\n`{line}` · {callers}");
+    if !common.is_empty() {
+        write!(page, " · {}", common.join(", ")).unwrap();
+    }
+    page += "\n";
+    if let Some(about) = operation["description"].as_str() {
+        writeln!(page, "\n{about}").unwrap();
     }
     if !table.is_empty() {
         page += "\n| in | field | type | |\n| --- | --- | --- | --- |\n";
@@ -132,7 +154,7 @@ fn page() -> String {
         }
         if schema.get("properties").is_some() {
             page += "\n| field | type | |\n| --- | --- | --- |\n";
-            page += &rows("", schema);
+            page += &table_rows("", fields(schema));
         }
     }
     page
