@@ -215,8 +215,7 @@ mod tests {
 
     /// `docs/concepts/access.md` holds this between its marks.
     fn table() -> String {
-        let mut table =
-            String::from("| method | callers | where | scope |\n| --- | --- | --- | --- |\n");
+        let mut rows: Vec<(&str, String, String)> = Vec::new();
         for method in METHODS {
             let callers = match method.callers {
                 Anyone => "anyone".to_owned(),
@@ -239,8 +238,21 @@ mod tests {
                 "" => String::new(),
                 scope => format!("`{scope}`"),
             };
-            let path = method.path.trim_start_matches('/');
-            writeln!(table, "| `{path}` | {callers} | {place} | {scope} |").unwrap();
+            let (service, name) = method.path[1..].split_once('/').unwrap();
+            let service = service.trim_start_matches("evermint.v1.");
+            let rule = format!("{callers} | {place} | {scope}");
+            match rows
+                .iter_mut()
+                .find(|row| row.0 == service && row.2 == rule)
+            {
+                Some(row) => write!(row.1, ", `{name}`").unwrap(),
+                None => rows.push((service, format!("`{name}`"), rule)),
+            }
+        }
+        let mut table =
+            String::from("| methods | callers | where | scope |\n| --- | --- | --- | --- |\n");
+        for (service, names, rule) in rows {
+            writeln!(table, "| {service}: {names} | {rule} |").unwrap();
         }
         table
     }
