@@ -26,7 +26,7 @@ pub(crate) async fn run(baseline: Option<&Path>) -> anyhow::Result<()> {
     let mut leaders = Vec::new();
     for cluster in &clusters {
         let leader = cluster.settle().await?;
-        cluster.prepare(64).await?;
+        cluster.prepare(256).await?;
         Sandbox::create(cluster, 1).await?;
         leaders.push(http_reads::targets(cluster).await?.swap_remove(leader));
     }
@@ -41,7 +41,11 @@ pub(crate) async fn run(baseline: Option<&Path>) -> anyhow::Result<()> {
         reads::reads(&leaders[n].url, 64, TURN).await
     })
     .await?;
-    for (name, clients) in [("writes, 1 client", 1), ("writes, 64 clients", 64)] {
+    for (name, clients) in [
+        ("writes, 1 client", 1),
+        ("writes, 64 clients", 64),
+        ("writes, 256 clients", 256),
+    ] {
         compare(name, async |n| {
             let (urls, cpu) = (clusters[n].urls(), || clusters[n].cpu());
             Ok(writes::writes(System::Evermint, &urls, cpu, clients, TURN)
