@@ -28,16 +28,31 @@ async fn stopped() -> Home {
     })
     .await;
     node.shutdown().await;
-    let node = start(Config {
+    let config = || Config {
         log_bytes: u64::MAX,
         ..home.config()
-    })
-    .await;
+    };
+    let mut node = start(config()).await;
     for id in WRITES / 2..WRITES {
         write(&node, id).await;
     }
-    node.shutdown().await;
-    home
+    // The leader also writes by itself. Sled lacks an entry that the stop has overtaken, and cannot replace the log then.
+    for _ in 0..50 {
+        node.drain().await;
+        until("the log is applied", || async {
+            let log = node.status().await.log;
+            (log.applied == log.last).then_some(())
+        })
+        .await;
+        node.shutdown().await;
+        let log = node.status().await.log;
+        if log.applied == log.last {
+            return home;
+        }
+        node = start(config()).await;
+        node.read_index().await.unwrap();
+    }
+    panic!("each stop left an entry that is not applied");
 }
 
 /// A copy of a data directory.
