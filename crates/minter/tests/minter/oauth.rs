@@ -453,9 +453,12 @@ async fn an_assertion_that_is_refused_for_its_times_is_dated_by_the_issuers_cloc
             let minter = minter(|_| ());
             let failure = minter.mint(order.clone()).await.unwrap_err();
             assert_eq!(failure.class, FailureClass::Transient, "{failure:?}");
-            let near = failure.remedy.contains(words)
-                || failure.remedy.contains(&words.replace("600", "599"))
-                || failure.remedy.contains(&words.replace("600", "601"));
+            // `Date` has whole seconds, and the answer takes time.
+            let near = (597..=603).any(|s| {
+                failure
+                    .remedy
+                    .contains(&words.replace("600", &s.to_string()))
+            });
             assert!(near && failure.remedy.contains("NTP"), "{failure:?}");
             for _ in 0..2 {
                 minter.mint(order.clone()).await.unwrap();
