@@ -92,6 +92,28 @@ diff -f {HERE}/declared.yaml
 apply -f {HERE}/declared.yaml
 export
 """
+# These commands exist from 0.1.3 on.
+IDENTITY_COMMANDS = """
+whoami
+workspace list
+context set recorded
+context use recorded
+context list
+context delete recorded
+provider create before --type openai --credential OPENAI_API_KEY=key
+provider rename before after
+provider delete after
+client create agents --agent
+client delete agents
+agent init --state-dir agent-state
+cluster backup --out users-backup
+connector export crm --backup users-backup --kek-file kek --out users.jsonl
+cluster identity set --issuer https://id.example.com --allow-workspace default
+cluster identity rotate
+cluster identity export --out public
+cluster identity get
+cluster identity activate
+"""
 JSON_PATHS = """
 providers providers/user providers/user/refreshes refreshes revocations webhooks routes audit cluster keys clients
 clients/other connectors connectors/crm connectors/crm/connections connectors/crm/connections/u-1 profiles/ledger
@@ -135,6 +157,8 @@ def answers(program: Path) -> Iterator[str]:
         if replica.has_connectors:
             yield from _commands(replica, LATER_COMMANDS)
             yield from _json_api(replica)
+        if replica.has_identity:
+            yield from _commands(replica, IDENTITY_COMMANDS)
         yield from _profiles(replica)
         if not replica.is_first_release:
             yield from _replica_routes(replica)

@@ -133,6 +133,7 @@ class Replica(replicas.Replica):
         self.help = run(program, "serve", "--help").stdout
         self.is_first_release = "--init" in self.help
         self.has_connectors = run(program, "connector", "--help", check=False).returncode == 0
+        self.has_identity = run(program, "cluster", "identity", "--help", check=False).returncode == 0
 
     def options(self) -> list[str]:
         overrides = ",".join(f"{IDP}/{path}={self.issuer.url}/{path}" for path in ("token", "revoke", "events"))
@@ -177,7 +178,10 @@ class Replica(replicas.Replica):
     def call(self, line: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Runs a client command. No argument contains a space."""
         gateway = f"--gateway=http://{self.api}"
-        return run(self.program, gateway, *line.split(), check=check, cwd=self.data_dir.parent)
+        home = self.data_dir.parent
+        # Contexts are stored in the home directory.
+        env = environment() | {"HOME": str(home), "XDG_CONFIG_HOME": str(home / ".config")}
+        return run(self.program, gateway, *line.split(), check=check, cwd=home, env=env)
 
     def json(self, line: str) -> Any:
         return json.loads(self.call(f"{line} -o json").stdout)

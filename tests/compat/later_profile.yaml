@@ -14,6 +14,8 @@ credentials:
       login_idle_days: 90
       login_lifetime_days: 365
       replay: reusable
+      revoke_url: https://login.diary.example/revoke
+      revocation: { format: json, token: refresh, reach: account }
       material:
         - { name: client_id, required: true }
         - { name: refresh_token, aliases: [DIARY_REFRESH_TOKEN], required: true, secret: true }

@@ -79,6 +79,11 @@ class GoldenCase(unittest.TestCase):
         # Releases before 0.1.2 have no users.
         if "first" in self.expected["mints"]:
             self.assert_users_and_sets(replica)
+        # Releases before 0.1.3 have no identity of the cluster, and no shared agents.
+        if any(provider["name"] == "keyless" for provider in self.expected["providers"]):
+            self.assertIn("https://id.example.com", replica.call("cluster identity get -o json").stdout)
+            replica.call("provider rotate keyless --wait")
+            replica.call("client get agents")
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]

@@ -81,6 +81,16 @@ def fill(replica: Replica, deletes: bool) -> None:
         replica.call("sandbox attach task service --narrow scope=read")
         eventually("the user's token", lambda: "access-first" in replica.call("sandbox bundle task --reveal -o json").stdout)
         replica.call(f"apply -f {HERE}/declared.yaml")
+    if replica.has_identity:
+        replica.call("cluster identity set --issuer https://id.example.com --allow-workspace default")
+        replica.call("client create agents --agent")
+        replica.call("provider create before --type openai --credential OPENAI_API_KEY=renamed-key")
+        replica.call("provider rename before renamed")
+        replica.call("provider create keyless --type generic-oauth2")
+        replica.call(
+            "provider refresh configure keyless --credential-key KEYLESS_TOKEN --strategy oauth2-client-credentials"
+            f" --token-url {IDP}/token --material client_id=keyless --material identity=cluster --wait"
+        )
     if deletes:
         replica.add_grant("revoked")
         replica.call("provider delete revoked --revoke --wait")
