@@ -1,0 +1,1 @@
+//! Runs real replicas under a seeded simulation.
