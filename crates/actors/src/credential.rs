@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::app::AppState;
-use crate::{mint, resting};
+use crate::{failover, mint, resting};
 
 pub(crate) struct CredentialActor;
 
@@ -126,13 +126,22 @@ impl CredentialState {
         let (admit, admitted) = oneshot::channel();
         let derivation = facts.derivation(credential, facts.next_borrower());
         let admission = mint::admission(&self.app, credential, derivation.as_ref());
+
         let myself = myself.clone();
+        let app = Arc::clone(&self.app);
+        let id = self.id.clone();
         let task = tokio::spawn(async move {
-            if admit.send(admission.await).is_ok() {
+            let admission = tokio::select! {
+                biased;
+                admission = admission => admission,
+                never = failover::offer_during_outage(&app, &id) => match never {},
+            };
+            if admit.send(admission).is_ok() {
                 // The actor may have stopped.
                 drop(myself.cast(Event::Changed));
             }
         });
+
         Turn::Waiting {
             admitted,
             is_keep_alive: self.app.is_keep_alive(credential),

@@ -19,6 +19,7 @@ mod backlog;
 mod credential;
 mod deadline;
 mod derived;
+mod failover;
 mod journal;
 mod journal_guard;
 mod keyed_mutex;

@@ -34,38 +34,53 @@ pub(crate) fn admission(
     credential: &Arc<Credential>,
     derivation: Option<&Derivation>,
 ) -> BoxFuture<'static, Admission> {
+    // If the material cannot be opened, the mint fails with that reason and sends nothing.
+    with_due_mint(app, credential, derivation, |due| app.minter.admit(due))
+        .unwrap_or_else(|| Box::pin(ready(Box::new(()) as Admission)))
+}
+
+/// Describes the next mint of a credential to `inspect`. Returns `None` if its material cannot be opened.
+pub(crate) fn with_due_mint<T>(
+    app: &AppState,
+    credential: &Arc<Credential>,
+    derivation: Option<&Derivation>,
+    inspect: impl FnOnce(DueMint<'_>) -> T,
+) -> Option<T> {
+    let is_untried = |credential: &Credential| {
+        credential.value.is_none()
+            && credential
+                .refresh
+                .iter()
+                .all(|refresh| refresh.failures == 0)
+    };
+
     if let Some(derivation) = derivation {
-        let child = &derivation.child;
-        let is_first = child.value.is_none() && child.refresh.iter().all(|r| r.failures == 0);
-        return match input(app, credential, Some(derivation)) {
-            Ok((config, secrets)) => app.minter.admit(DueMint {
-                config: &config,
-                secrets: &secrets,
-                workspace: &child.workspace,
-                is_keep_alive: false,
-                needed_by: child.needed_by(),
-                is_first,
-            }),
-            Err(_) => Box::pin(ready(Box::new(()) as Admission)),
-        };
+        let (config, secrets) = input(app, credential, Some(derivation)).ok()?;
+        return Some(inspect(DueMint {
+            config: &config,
+            secrets: &secrets,
+            workspace: &derivation.child.workspace,
+            is_keep_alive: false,
+            needed_by: derivation.child.needed_by(),
+            is_first: is_untried(&derivation.child),
+        }));
     }
+
+    // A new grant that is on trial has its own configuration and material.
     let is_keep_alive = app.is_keep_alive(credential);
     let epoch = credential.next_mint().map(|(refresh, ..)| refresh.epoch);
     let is_trial = epoch.is_some() && epoch == credential.trial().map(|t| t.refresh.epoch);
     let credential = &epoch.map_or_else(|| Arc::clone(credential), |e| credential.in_epoch(e));
-    match (&credential.refresh, input(app, credential, None)) {
-        (Some(refresh), Ok((config, secrets))) => app.minter.admit(DueMint {
-            config: &config,
-            secrets: &secrets,
-            workspace: &credential.workspace,
-            is_keep_alive,
-            needed_by: credential.needed_by(),
-            is_first: is_trial
-                || (!is_keep_alive && credential.value.is_none() && refresh.failures == 0),
-        }),
-        // The mint fails with the reason, and sends nothing.
-        _ => Box::pin(ready(Box::new(()) as Admission)),
-    }
+
+    let (config, secrets) = input(app, credential, None).ok()?;
+    Some(inspect(DueMint {
+        config: &config,
+        secrets: &secrets,
+        workspace: &credential.workspace,
+        is_keep_alive,
+        needed_by: credential.needed_by(),
+        is_first: is_trial || (!is_keep_alive && is_untried(credential)),
+    }))
 }
 
 /// Runs `task` until it ends or `abort` fires. The connection is closed when this returns.

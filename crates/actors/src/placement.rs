@@ -1,11 +1,11 @@
-//! Runs one actor for each shard that this replica owns.
+//! Starts the actors of shards, and tells them which of their credentials may have changed.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::credential::Credential;
-use evermint_core::id::ShardId;
+use evermint_core::id::{CredentialId, ShardId};
 use evermint_core::placement::shard_of;
 use evermint_core::port::{Change, Touched};
 use evermint_core::record::Key;
@@ -99,7 +99,7 @@ impl Actor for PlacementActor {
         match message {
             PlacementMsg::Changed(change) => state.changed(&myself, change).await?,
             PlacementMsg::CheckClock => state.check_clock(),
-            PlacementMsg::WakeConnections => state.wake_connections(),
+            PlacementMsg::WakeConnections => state.wake_connections(&myself).await?,
             PlacementMsg::Drain(done) => {
                 state.drained.push(done);
                 state.notify_shards();
@@ -126,9 +126,14 @@ impl Actor for PlacementActor {
         };
         if let Some(shard) = remove_child {
             state.shards.remove(&shard);
-            // The shard may have been assigned to this replica again in the meantime.
-            let applied = state.app.view.state();
-            state.reconcile(&myself, &applied).await?;
+            if !state.app.is_draining() {
+                let applied = state.app.view.state();
+                let is_orphaned =
+                    |credential: &Credential| credential.home_shard(&applied) == shard;
+                state
+                    .check_credentials(&myself, &applied, is_orphaned)
+                    .await?;
+            }
         }
         state.report_drained();
         Ok(())
@@ -147,100 +152,103 @@ impl PlacementState {
         myself: &ActorRef<PlacementMsg>,
         change: Change,
     ) -> Result<(), ActorProcessingErr> {
+        let state = &change.state;
         let Touched::Keys(keys) = change.touched else {
             self.notify_shards();
-            self.check_everything(&change.state, |shard| self.shards.contains_key(&shard));
-            return self.reconcile(myself, &change.state).await;
+            return self.check_credentials(myself, state, |_| true).await;
         };
-        let moved: BTreeSet<ShardId> = keys
-            .iter()
-            .filter_map(|key| match key {
-                Key::Shard(shard) => Some(*shard),
-                _ => None,
-            })
-            .collect();
-        if !moved.is_empty() {
-            let mut returned = BTreeSet::new();
-            for (id, shard) in self.shards.iter().filter(|(id, _)| moved.contains(id)) {
-                drop(shard.cast(ShardMsg::CheckAll));
-                // A shard may return while its actor still finishes a mint; the other actors have stopped.
-                if self.app.owns(&change.state, *id) {
-                    returned.insert(*id);
-                }
-            }
-            if !returned.is_empty() {
-                self.check_everything(&change.state, |shard| returned.contains(&shard));
-            }
-            self.reconcile(myself, &change.state).await?;
-        }
-        let shards = change.state.settings().shards;
+
+        let mut moved = BTreeSet::new();
         for key in keys {
-            if let Key::Credential(id) = key
-                && let Some(shard) = self.shards.get(&shard_of(&id, shards))
-            {
-                drop(shard.cast(ShardMsg::Check(vec![id])));
+            match key {
+                Key::Shard(shard) => {
+                    moved.insert(shard);
+                }
+                Key::Credential(id) => {
+                    let home = shard_of(&id, state.settings().shards);
+                    self.check_shard(myself, state, home, vec![id]).await?;
+                }
+                _ => {}
             }
         }
-        Ok(())
+        if moved.is_empty() {
+            return Ok(());
+        }
+
+        let gained = moved
+            .iter()
+            .filter(|shard| self.app.owns(state, **shard))
+            .count();
+        if gained > 0 {
+            tracing::info!(gained, "took over shards");
+        }
+        self.check_credentials(myself, state, |credential| {
+            moved.contains(&credential.shard)
+        })
+        .await
     }
 
-    /// Starts actors for owned shards that have none. Actors of other shards stop by themselves when
-    /// their mints have finished.
-    async fn reconcile(
+    async fn wake_connections(
+        &mut self,
+        myself: &ActorRef<PlacementMsg>,
+    ) -> Result<(), ActorProcessingErr> {
+        let state = self.app.view.state();
+        if state.connection_count() == 0 {
+            return Ok(());
+        }
+        self.check_credentials(myself, &state, Credential::is_connection)
+            .await
+    }
+
+    /// Passes each `wanted` credential to the actor of its home shard.
+    async fn check_credentials(
         &mut self,
         myself: &ActorRef<PlacementMsg>,
         state: &State,
+        wanted: impl Fn(&Credential) -> bool,
     ) -> Result<(), ActorProcessingErr> {
-        let mut started = BTreeSet::new();
-        for shard in state.shards.keys() {
-            if !self.shards.contains_key(shard) && self.app.owns(state, *shard) {
-                let arguments = (Arc::clone(&self.app), *shard);
-                let cell = myself.get_cell();
-                let (child, _) =
-                    ShardActor::spawn_linked(None, ShardActor, arguments, cell).await?;
-                self.names.insert(child.get_id(), *shard);
-                self.shards.insert(*shard, child);
-                started.insert(*shard);
+        let now = self.app.view.now();
+        let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
+        for credential in state.credentials.values() {
+            if wanted(credential) && !is_resting(credential, now) {
+                let credentials = by_shard.entry(credential.home_shard(state)).or_default();
+                credentials.push((credential.needed_by(), credential.id.clone()));
             }
         }
-        if !started.is_empty() {
-            tracing::info!(
-                started = started.len(),
-                owned = self.shards.len(),
-                "took over shards"
-            );
-            self.check_everything(state, |shard| started.contains(&shard));
+
+        for (home, mut credentials) in by_shard {
+            // Thousands of actors take seconds to start, so the most urgent ones start first.
+            credentials.sort_unstable();
+            let ids = credentials.into_iter().map(|(_, id)| id).collect();
+            self.check_shard(myself, state, home, ids).await?;
         }
         Ok(())
     }
 
-    fn check_everything(&self, state: &State, wanted: impl Fn(ShardId) -> bool) {
-        self.check_credentials(state, |credential| wanted(credential.shard));
-    }
+    /// Passes credentials to the actor of their `home` shard. Starts that actor if this replica owns one of them.
+    async fn check_shard(
+        &mut self,
+        myself: &ActorRef<PlacementMsg>,
+        state: &State,
+        home: ShardId,
+        ids: Vec<CredentialId>,
+    ) -> Result<(), ActorProcessingErr> {
+        let is_owned = |id: &CredentialId| {
+            let credential = state.credentials.get(id);
+            credential.is_some_and(|credential| self.app.owns(state, credential.shard))
+        };
+        if !self.shards.contains_key(&home) && ids.iter().any(is_owned) {
+            let app = Arc::clone(&self.app);
+            let (child, _) =
+                ShardActor::spawn_linked(None, ShardActor, app, myself.get_cell()).await?;
+            self.names.insert(child.get_id(), home);
+            self.shards.insert(home, child);
+        }
 
-    fn wake_connections(&self) {
-        let state = self.app.view.state();
-        if state.connection_count() > 0 {
-            self.check_credentials(&state, Credential::is_connection);
+        if let Some(shard) = self.shards.get(&home) {
+            drop(shard.cast(ShardMsg::Check(ids)));
         }
-    }
-
-    fn check_credentials(&self, state: &State, wanted: impl Fn(&Credential) -> bool) {
-        let now = self.app.view.now();
-        let mut by_shard: BTreeMap<ShardId, Vec<_>> = BTreeMap::new();
-        let credentials = state.credentials.values();
-        for credential in credentials.filter(|c| wanted(c) && !is_resting(c, now)) {
-            let credentials = by_shard.entry(credential.shard).or_default();
-            credentials.push((credential.needed_by(), &credential.id));
-        }
-        for (shard, mut credentials) in by_shard {
-            if let Some(shard) = self.shards.get(&shard) {
-                // Thousands of actors take seconds to start, so the most urgent ones start first.
-                credentials.sort_unstable();
-                let ids = credentials.into_iter().map(|(_, id)| id.clone()).collect();
-                drop(shard.cast(ShardMsg::Check(ids)));
-            }
-        }
+        Ok(())
     }
 
     /// Sets the timers again if the cluster clock has jumped ahead, such as after the machine was suspended: credentials

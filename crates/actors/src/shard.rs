@@ -1,11 +1,14 @@
-//! Runs one actor for each credential of a shard that must be refreshed.
+//! Runs one actor for each credential of a shard that this replica has to refresh.
+//!
+//! A credential that has failed over stays under the actor of its home shard, whoever owns that shard. So a process never
+//! has two actors for one credential.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::credential::Credential;
-use evermint_core::id::{CredentialId, ShardId};
+use evermint_core::id::CredentialId;
 use evermint_protocol::owner::Event;
 use evermint_protocol::recovery;
 use ractor::{Actor, ActorId, ActorProcessingErr, ActorRef, SupervisionEvent};
@@ -34,7 +37,6 @@ pub(crate) enum ShardMsg {
 
 pub(crate) struct ShardState {
     app: Arc<AppState>,
-    shard: ShardId,
     children: BTreeMap<CredentialId, ActorRef<CredentialMsg>>,
     names: HashMap<ActorId, CredentialId>,
     /// Number of failures of each credential's actor.
@@ -48,16 +50,15 @@ pub(crate) struct ShardState {
 impl Actor for ShardActor {
     type Msg = ShardMsg;
     type State = ShardState;
-    type Arguments = (Arc<AppState>, ShardId);
+    type Arguments = Arc<AppState>;
 
     async fn pre_start(
         &self,
         _: ActorRef<ShardMsg>,
-        (app, shard): Self::Arguments,
+        app: Self::Arguments,
     ) -> Result<ShardState, ActorProcessingErr> {
         Ok(ShardState {
             app,
-            shard,
             children: BTreeMap::new(),
             names: HashMap::new(),
             failures: BTreeMap::new(),
@@ -135,6 +136,7 @@ impl ShardState {
         let state = self.app.view.state();
         if let Some(credential) = state.credentials.get(&id)
             && self.app.is_keep_alive(credential)
+            && self.app.owns(&state, credential.shard)
             && let Some((connector, (due_at, _))) = credential.connector().zip(credential.due())
             && due_at <= self.app.view.now()
         {
@@ -175,7 +177,7 @@ impl ShardState {
                 // A failed actor may have left an open ticket.
                 let entry = self.app.journal.entry(&id);
                 recovery::can_settle(credential, entry.as_ref(), self.app.me)
-                    || self.app.owns(&state, self.shard)
+                    || self.app.owns(&state, credential.shard)
                         && needs_actor(credential)
                         && !is_resting(credential, self.app.view.now())
             });
@@ -209,10 +211,11 @@ impl ShardState {
         });
     }
 
-    /// Stops the actor when another replica owns the shard and the last mint has finished.
+    /// Stops the actor when the replica shuts down and the last mint has finished. Until then it stays, even without its
+    /// shard: any of the shard's credentials can fail over to this replica.
     fn stop_if_idle(&self, myself: &ActorRef<ShardMsg>) {
         let at_rest = self.children.is_empty() && self.delayed.is_empty();
-        if at_rest && !self.app.owns(&self.app.view.state(), self.shard) {
+        if at_rest && self.app.is_draining() {
             myself.stop(None);
         }
     }

@@ -96,8 +96,9 @@ pub trait StateView: Send + Sync + 'static {
         false
     }
 
-    /// Whether this replica applies entries, and its disk answers.
-    fn makes_progress(&self) -> bool {
+    /// Whether load balancers should send requests to this replica: it makes progress, or it can still serve reads and no
+    /// other replica is in a better state.
+    fn wants_traffic(&self) -> bool {
         !self.is_behind()
     }
 
@@ -160,6 +161,12 @@ pub trait Minter: Send + Sync + 'static {
     /// Waits until the issuer of a mint admits a request, without a time limit. The mint gets the admission from its
     /// [deadline](crate::mint::MintDeadline::admission).
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission>;
+
+    /// Waits until this replica holds back requests to the issuer of a mint because earlier ones failed, and returns the
+    /// reason in one line.
+    fn outage(&self, _mint: DueMint<'_>) -> BoxFuture<'static, String> {
+        Box::pin(std::future::pending())
+    }
 
     /// Runs one mint. Returns by the order's deadline, after closing the connection.
     ///

@@ -34,9 +34,7 @@ pub use http::endpoint::{EndpointPattern, EndpointRefused};
 pub use http::endpoint_override::{EndpointOverride, NotAnEndpointOverride};
 pub use http::form::EncodedForm;
 pub use http::kubernetes::KubernetesApi;
-pub use http::transport::{
-    ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport, is_unreachable,
-};
+pub use http::transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};
 pub use http::web::WebClient;
 pub use http::webhook::{NotDelivered, WebhookClient, WebhookMessage};
 pub use identity::cluster::{ClusterKey, ClusterKeys};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::ready;
+use std::sync::Arc;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -21,6 +22,7 @@ use crate::config::Config;
 use crate::context::{MintContext, Setup};
 use crate::failure::redact::Redactor;
 use crate::http::transport::NoAnswer;
+use crate::limits::issuer_limiter::IssuerLimiter;
 use crate::material::{FieldError, Material};
 use crate::narrow;
 use crate::oauth::exchange::Proof;
@@ -46,6 +48,22 @@ pub struct HttpMinter {
 }
 
 impl HttpMinter {
+    /// The limiter of the first endpoint that a mint calls.
+    fn limiter(&self, mint: DueMint<'_>) -> Option<Arc<IssuerLimiter>> {
+        // A narrowing can have another endpoint. One that is refused fails in the mint.
+        let narrowed = mint.config.narrowing.as_ref().and_then(|_| {
+            let (mut config, mut secrets) = (mint.config.clone(), mint.secrets.clone());
+            narrow::apply(&mut config, &mut secrets)
+                .ok()
+                .map(|()| config)
+        });
+
+        let setup = self.setup(narrowed.as_ref().unwrap_or(mint.config), mint.secrets);
+        let endpoints = refresher(mint.config.strategy).endpoints(&setup);
+        let (_, url) = endpoints.first()?;
+        self.context.transport.limiter(url)
+    }
+
     /// Create one for each process: it counts the limits of issuers.
     ///
     /// # Errors
@@ -136,17 +154,7 @@ fn check_scope(scope: &str) -> Result<(), String> {
 #[async_trait]
 impl Minter for HttpMinter {
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
-        // A narrowing can have another endpoint. One that is refused fails in the mint.
-        let narrowed = mint.config.narrowing.as_ref().and_then(|_| {
-            let (mut config, mut secrets) = (mint.config.clone(), mint.secrets.clone());
-            narrow::apply(&mut config, &mut secrets)
-                .ok()
-                .map(|()| config)
-        });
-        let setup = self.setup(narrowed.as_ref().unwrap_or(mint.config), mint.secrets);
-        let endpoints = refresher(mint.config.strategy).endpoints(&setup);
-        let first = endpoints.first();
-        let limiter = first.and_then(|(_, url)| self.context.transport.limiter(url));
+        let limiter = self.limiter(mint);
         match limiter.filter(|limiter| !(mint.is_first && limiter.is_down())) {
             Some(limiter) if mint.is_keep_alive => {
                 let permit = limiter.admit_keep_alive(mint.workspace.clone(), mint.needed_by);
@@ -158,6 +166,13 @@ impl Minter for HttpMinter {
             }
             // The mint itself sends no request, or fails with the reason.
             None => Box::pin(ready(Box::new(()) as Admission)),
+        }
+    }
+
+    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, String> {
+        match self.limiter(mint) {
+            Some(limiter) => Box::pin(limiter.outage()),
+            None => Box::pin(std::future::pending()),
         }
     }
 

@@ -44,7 +44,7 @@ pub enum Impairment {
     /// Its disk was damaged or set back. It does not vote until it has the data again.
     #[error("its disk has lost data, which it needs a majority of the other replicas to restore")]
     LostData,
-    /// Its requests do not leave it, for example because of its DNS or firewall. It still counts for a majority.
+    /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still counts for a majority.
     #[error("it cannot send to an issuer that other replicas reach")]
     CannotSend,
 }

@@ -80,8 +80,6 @@ pub(crate) struct Local {
     pub(crate) erase_up_to: watch::Sender<Position>,
     /// Whether the actors cannot write their journal.
     pub(crate) journal_fails: AtomicBool,
-    /// Whether it cannot reach an issuer that other replicas reach.
-    pub(crate) cannot_send: AtomicBool,
 }
 
 /// Moves a position forward.
@@ -144,7 +142,6 @@ impl Local {
             disk: Arc::default(),
             stuck: AtomicBool::new(false),
             journal_fails: AtomicBool::new(false),
-            cannot_send: AtomicBool::new(false),
         }
     }
 
@@ -420,7 +417,6 @@ impl Local {
             _ if self.journal_fails.load(Ordering::Relaxed) => Some(Impairment::JournalFails),
             _ if self.trust.has_lost_data() => Some(Impairment::LostData),
             _ if self.is_behind() => Some(Impairment::Behind),
-            None if self.cannot_send.load(Ordering::Relaxed) => Some(Impairment::CannotSend),
             _ => disk,
         }
     }

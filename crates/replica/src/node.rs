@@ -296,14 +296,6 @@ impl Node {
         self.0.local.backups()
     }
 
-    /// Reports whether it reaches the issuers that other replicas reach. While it does not, they get its shards.
-    pub fn report_issuers(&self, are_reached: bool) {
-        self.0
-            .local
-            .cannot_send
-            .store(!are_reached, Ordering::Relaxed);
-    }
-
     /// Metrics of its store.
     pub fn metrics(&self) -> &Metrics {
         &self.0.metrics
@@ -517,7 +509,7 @@ impl StateView for Node {
         self.0.local.is_behind()
     }
 
-    fn makes_progress(&self) -> bool {
+    fn wants_traffic(&self) -> bool {
         !self.impairment().is_some_and(Impairment::is_failure)
     }
 

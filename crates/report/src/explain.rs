@@ -45,6 +45,33 @@ pub enum WaitsFor {
     DueTime,
 }
 
+/// Says why `owner` mints a credential, and which replicas could not.
+fn ownership_reason(owner: &v1::Owner, failover: Option<&v1::Failover>) -> String {
+    let Some(failover) = failover.filter(|failover| !failover.failed.is_empty()) else {
+        return format!(
+            "the leader gave it shard {}, which contains the credential",
+            owner.shard
+        );
+    };
+
+    let mut parts = vec![match failover.substitute {
+        Some(substitute) if substitute == owner.replica => {
+            "it took over this credential".to_owned()
+        }
+        Some(substitute) => {
+            format!("it makes the next attempt; replica {substitute} minted the last token")
+        }
+        None => "it makes the next attempt".to_owned(),
+    }];
+    for attempt in &failover.failed {
+        parts.push(format!(
+            "replica {} could not mint it ({})",
+            attempt.replica, attempt.cause
+        ));
+    }
+    parts.join("; ")
+}
+
 impl Explanation {
     /// `mints` are the newest audit records, oldest first. Readers of a single workspace get none.
     pub fn new(
@@ -76,11 +103,11 @@ impl Explanation {
             Some(owner) => {
                 let replica = cluster.replicas.iter().find(|r| r.id == owner.replica);
                 let address = replica.map(|r| format!(" ({})", r.api_address));
+                let reason = ownership_reason(owner, refresh.failover.as_ref());
                 format!(
-                    "replica {}{}: the leader gave it shard {}, which contains the credential",
+                    "replica {}{}: {reason}",
                     owner.replica,
-                    address.unwrap_or_default(),
-                    owner.shard
+                    address.unwrap_or_default()
                 )
             }
             None => "none: the leader gives the shard to a replica that answers".to_owned(),

@@ -31,6 +31,7 @@ pub async fn check(
         Ok(list) => {
             let workspace = (!workspaces.all_workspaces).then_some(client.workspace.as_str());
             credentials(&list, workspace, findings);
+            failovers(&list.refreshes, findings);
             issuers(&list.refreshes, proxies, overrides, findings).await;
         }
         Err(error) => findings.error("issuers", &error, "check the roles of your token"),
@@ -114,6 +115,38 @@ fn credentials(
             format!("{count} static credentials have expired; for example, {example}"),
             "give them new values with `evermint provider update NAME --credential KEY=@FILE`, or delete them",
         );
+    }
+}
+
+/// Reports each replica that has failed to mint credentials which another replica then minted.
+fn failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults) {
+    let mut by_replica: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+    for refresh in refreshes {
+        // If no replica has succeeded, the fault is probably the issuer's, and the credential has its own finding.
+        let taken_over = refresh
+            .failover
+            .iter()
+            .filter(|failover| failover.substitute.is_some());
+        for attempt in taken_over.flat_map(|failover| &failover.failed) {
+            by_replica
+                .entry(attempt.replica)
+                .or_default()
+                .push((refresh, attempt));
+        }
+    }
+
+    for (replica, failures) in by_replica {
+        let (refresh, attempt) = failures[0];
+        let finding = format!(
+            "replica {replica} could not mint {} of its credentials, so other replicas took over; for example, {}/{}: {}",
+            failures.len(),
+            refresh.provider,
+            refresh.credential_key,
+            attempt.cause,
+        );
+        let remedy = "check DNS, firewalls, proxies and the cloud identity on that replica's host; \
+                      the warning clears once it has minted these credentials again";
+        findings.warning("failover", finding, remedy);
     }
 }
 

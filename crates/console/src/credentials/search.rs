@@ -297,6 +297,7 @@ mod tests {
             attempt: Attempt(0),
             phase: Phase::Idle,
             settled: None,
+            failover: None,
             touched: Position(1),
         };
         state.providers.insert(id, Arc::new(provider));

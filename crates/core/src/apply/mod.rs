@@ -12,6 +12,7 @@ mod audit;
 mod client;
 mod cluster;
 mod connector;
+mod failover;
 mod idempotency;
 mod managed;
 mod mint;
@@ -152,6 +153,7 @@ fn is_idempotent(command: &Command) -> bool {
         Command::GrantTicket(_)
             | Command::CommitMint(_)
             | Command::FailMint(_)
+            | Command::PassCredential(_)
             | Command::ExpireTicket(_)
             | Command::AbandonTicket(_)
             | Command::MintEarly(_)
@@ -217,8 +219,9 @@ impl Tx<'_> {
             Command::CreateLogin(c) => self.create_login(c),
             Command::AdvanceLogin(c) => self.advance_login(c),
             Command::GrantTicket(c) => self.grant_ticket(c),
-            Command::CommitMint(c) => self.commit_mint(c),
-            Command::FailMint(c) => self.fail_mint(c),
+            Command::CommitMint(c) => self.commit_and_end_failover(c),
+            Command::FailMint(c) => self.fail_and_consider_failover(c),
+            Command::PassCredential(c) => self.pass_credential(c),
             Command::ExpireTicket(c) => self.expire_ticket(c),
             Command::AbandonTicket(c) => self.abandon_ticket(c),
             Command::ChangeIssuer(c) => self.change_issuer(c),

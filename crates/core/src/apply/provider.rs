@@ -280,6 +280,7 @@ impl Tx<'_> {
             attempt: Attempt(0),
             phase: Phase::Idle,
             settled: None,
+            failover: None,
             touched: self.stamp.position,
         }
     }

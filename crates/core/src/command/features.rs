@@ -74,6 +74,7 @@ impl Command {
                 Feature::Webhooks.level()
             }
             Self::ReplaceGrant(_) | Self::AmendRefresh(_) => Feature::GrantTrials.level(),
+            Self::PassCredential(_) => Feature::Failover.level(),
             Self::DrainReplica(_) => Feature::Draining.level(),
             Self::CreateClient(c) => highest(&[
                 (Feature::Labels, !c.config.labels.is_empty()),

@@ -188,6 +188,9 @@ pub enum Command {
     RenameProvider(RenameProvider),
     AssignSet(AssignSet),
 
+    // Failover of one credential.
+    PassCredential(PassCredential),
+
     #[cfg(feature = "next-version")]
     SetNext(SetNext),
 }

@@ -215,6 +215,19 @@ pub struct DrainReplica {
     pub for_ms: u64,
 }
 
+/// Offers a credential to the next replica, because the owner's circuit breaker keeps its mint from starting.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PassCredential {
+    /// The credential whose mint is due.
+    pub credential: CredentialId,
+    /// The replica that gives it up.
+    pub owner: ReplicaId,
+    /// The number of the credential's tickets so far. The command has no effect after a newer ticket.
+    pub attempt: Attempt,
+    /// Why the owner cannot mint, in one line.
+    pub cause: String,
+}
+
 /// Makes the next mint due immediately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateCredential {

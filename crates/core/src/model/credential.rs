@@ -10,6 +10,7 @@ use crate::attachment::{NarrowedGrant, Narrowing};
 use crate::change::Changes;
 use crate::connector::Usage;
 use crate::encoding;
+use crate::failover::Failover;
 use crate::granted::Granted;
 use crate::id::{
     Attempt, AuthorizationEpoch, CredentialId, CredentialKey, Generation, Position, ReplicaId,
@@ -50,6 +51,9 @@ pub struct Credential {
     pub settled: Option<Settled>,
     /// The newest log position that changed a bundle with this credential.
     pub touched: Position,
+    /// Set while some replica cannot mint this credential. `shard` may then differ from the home shard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failover: Option<Box<Failover>>,
 }
 
 /// The result of one mint.

@@ -181,6 +181,7 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
         attempt: _,
         phase: _,
         settled: _,
+        failover: _,
         touched: _,
     } = credential;
     let outputs = value.iter().flat_map(|value| {

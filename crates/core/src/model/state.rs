@@ -26,6 +26,7 @@ use crate::id::{
     ReplicaId, RequestId, SandboxId, ShardId, SigningKeyId, Workspace,
 };
 use crate::idempotency::IdempotencyKeys;
+use crate::lineage::Lineage;
 use crate::placement::Assignment;
 use crate::profile::{CustomProfile, Scope};
 use crate::provider::{Provider, Route, Sandbox};
@@ -145,6 +146,9 @@ pub struct Meta {
     /// A part of each sandbox's secret. It changes when the signing keys are revoked, and no API shows it.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub secret_salt: crate::audit::AuditDigest,
+    /// The leaders that wrote this state.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub lineage: Lineage,
     /// `None` before the bootstrap.
     pub settings: Option<Settings>,
     /// A field that only the pretended next version knows.
@@ -172,6 +176,7 @@ impl Default for Meta {
             routine_anchor: Link::default(),
             grouped_since: None,
             secret_salt: Default::default(),
+            lineage: Lineage::default(),
             settings: None,
             #[cfg(feature = "next-version")]
             next: None,

@@ -5,7 +5,8 @@
 
 use crate::audit::Origin;
 use crate::command::{
-    AbandonTicket, ClaimRevocation, Command, CommitMint, FailMint, GrantTicket, Proposal,
+    AbandonTicket, ClaimRevocation, Command, CommitMint, FailMint, GrantTicket, PassCredential,
+    Proposal,
 };
 use crate::id::{CredentialId, ReplicaId, TicketId};
 use crate::state::State;
@@ -59,6 +60,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::AdvanceClusterCa(_) => AllowedSender::Leader,
 
         Command::GrantTicket(GrantTicket { owner, .. })
+        | Command::PassCredential(PassCredential { owner, .. })
         | Command::ClaimRevocation(ClaimRevocation { owner, .. }) => AllowedSender::Replica(*owner),
         Command::CommitMint(CommitMint {
             credential, ticket, ..

@@ -201,7 +201,7 @@ fn values_are_of_their_time(state: &State, credential: &Credential) -> Result<()
     {
         return violated(promise, format!("{} has a foreign value", credential.id));
     }
-    if credential.shard != shard_of(&credential.id, state.settings().shards) {
+    if credential.home_shard(state) != shard_of(&credential.id, state.settings().shards) {
         return violated(promise, format!("{} is in a foreign shard", credential.id));
     }
     Ok(())

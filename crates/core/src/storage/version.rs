@@ -9,7 +9,7 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 5 } else { 4 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 6 } else { 5 };
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
@@ -19,6 +19,9 @@ pub const LEVEL_3: u32 = 3;
 
 /// The level of release 0.1.3.
 pub const LEVEL_4: u32 = 4;
+
+/// The level of release 0.1.4.
+pub const LEVEL_5: u32 = 5;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
@@ -39,6 +42,10 @@ pub enum Feature {
     DoubtProspects,
     /// A replica settles its mints before it is removed.
     Draining,
+    /// A credential moves to another replica when its owner cannot mint it.
+    Failover,
+    /// The state records which leaders wrote it, so that replicas can detect a forked history.
+    Lineage,
     /// Readers and operators mark the mints that they wait for, and a refused event does not pause its webhook.
     FairQueues,
     /// Revocations last days, follow the issuer's rules, and cover replaced grants.
@@ -118,6 +125,7 @@ impl Feature {
             | Self::SparedGrants
             | Self::Plans
             | Self::TaskRecords => LEVEL_4,
+            Self::Failover | Self::Lineage => LEVEL_5,
         }
     }
 }

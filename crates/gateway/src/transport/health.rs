@@ -61,7 +61,7 @@ pub(crate) async fn report(
 fn can_serve(replica: &ReplicaState) -> bool {
     replica.latest().meta.settings.is_some()
         && replica.check_staleness().is_ok()
-        && replica.view.makes_progress()
+        && replica.view.wants_traffic()
 }
 
 async fn set(reporter: &HealthReporter, names: &[&str], serving: bool) {

@@ -73,6 +73,9 @@ impl IssuerLimiters {
 /// Longest wait for a slot before [`IssuerLimiter::admit`] looks at the circuit breaker again.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
+/// How often a waiting mint checks whether the circuit breaker has opened.
+const OUTAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
 /// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints that start together share
 /// messages and syncs. A longer interval saves more CPU time, but its larger groups delay reads.
 const GROUP_INTERVAL: Duration = Duration::from_millis(100);
@@ -156,6 +159,17 @@ impl IssuerLimiter {
                 Err(LimitError::Busy) => {}
             }
         }
+    }
+
+    /// Waits until the circuit breaker is open, and describes the outage.
+    pub(crate) async fn outage(self: Arc<Self>) -> String {
+        while !self.is_down() {
+            sleep(OUTAGE_POLL_INTERVAL).await;
+        }
+        format!(
+            "its recent requests to {} failed, so its circuit breaker is open",
+            self.issuer
+        )
     }
 
     /// Whether the issuer did not answer the last requests.

@@ -90,6 +90,7 @@ impl AppendLink {
             entries: entries.collect(),
             lease: self.leases.lease(self.to),
             acknowledged: self.acknowledged(&request.vote).map(to_wire),
+            history: bytes::Bytes::new(),
         })
     }
 

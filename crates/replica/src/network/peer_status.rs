@@ -229,6 +229,7 @@ impl PeerStatus {
             purged: report.purged.0,
             keks: report.keks.clone(),
             wall_ms: report.wall.0,
+            wall_is_unverified: false,
             feature_level: report.feature_level,
             backups: Some(report.backups.to_wire()),
             impairment: impairment_to_wire(report.impairment).into(),

@@ -3,7 +3,6 @@
 
 mod certificates;
 mod identities;
-pub(crate) mod reach;
 mod state;
 
 use std::collections::VecDeque;

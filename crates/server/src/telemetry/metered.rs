@@ -10,7 +10,6 @@ use evermint_core::mint::{Admission, DueMint, Failure, MintOrder, Minted, Revoke
 use evermint_core::port::{Minter, ProposeError, Proposer};
 use futures::future::BoxFuture;
 
-use crate::monitor::reach::Reach;
 use crate::telemetry::traces::{MintStep, Traces};
 
 /// Maximum number of issuers with a name in metrics.
@@ -36,22 +35,15 @@ pub(crate) struct Metered<T> {
     port: Arc<T>,
     metrics: Metrics,
     traces: Option<Traces>,
-    reach: Arc<Reach>,
     issuers: Mutex<BTreeSet<String>>,
 }
 
 impl<T> Metered<T> {
-    pub(crate) fn new(
-        port: Arc<T>,
-        metrics: &Metrics,
-        traces: &Option<Traces>,
-        reach: &Arc<Reach>,
-    ) -> Self {
+    pub(crate) fn new(port: Arc<T>, metrics: &Metrics, traces: &Option<Traces>) -> Self {
         Self {
             port,
             metrics: metrics.clone(),
             traces: traces.clone(),
-            reach: Arc::clone(reach),
             issuers: Mutex::default(),
         }
     }
@@ -84,6 +76,10 @@ impl<T: Minter> Minter for Metered<T> {
         self.port.admit(mint)
     }
 
+    fn outage(&self, mint: DueMint<'_>) -> BoxFuture<'static, String> {
+        self.port.outage(mint)
+    }
+
     async fn mint(&self, order: MintOrder) -> Result<Minted, Failure> {
         let strategy = order.config.strategy.as_str();
         let issuer = self.issuer(&order.config.token_url);
@@ -93,9 +89,7 @@ impl<T: Minter> Minter for Metered<T> {
             .with_label_values(&[&issuer])
             .start_timer();
         let step = MintStep::new("mint", &order.credential, order.ticket);
-        let token_url = order.config.token_url.clone();
         let minted = self.port.mint(order).await;
-        self.reach.minted(token_url, minted.as_ref().err());
         if let Some(traces) = &self.traces {
             let problem = minted.as_ref().err().map(|failure| failure.cause.clone());
             traces.add(step, problem);

@@ -23,7 +23,6 @@ use super::port::{ActorResponses, Control, MinterWeb, Policy};
 use super::{JOURNAL, config};
 use crate::backups::BackupSchedule;
 use crate::monitor::Monitor;
-use crate::monitor::reach::Reach;
 use crate::probes::{Admin, Observed};
 use crate::settings::Settings;
 use crate::telemetry::audit_export::{Exported, Exporter};
@@ -134,15 +133,14 @@ impl Services<'_> {
         if let Some(traces) = traces.clone() {
             parts.until_stop("the traces", traces.follow(self.port()));
         }
-        let (metrics, reach) = (&self.mint_metrics, Arc::new(Reach::new(self.node.clone())));
+        let metrics = &self.mint_metrics;
         let config = evermint_actors::Config {
-            proposer: Arc::new(Metered::new(self.port(), metrics, &traces, &reach)),
+            proposer: Arc::new(Metered::new(self.port(), metrics, &traces)),
             view: self.port(),
             minter: Arc::new(Metered::new(
                 Arc::clone(&self.outbound.minter),
                 metrics,
                 &traces,
-                &reach,
             )),
             keyring: Arc::clone(self.keyring),
             clock: Arc::new(SystemClock),
@@ -153,7 +151,6 @@ impl Services<'_> {
             "the actors",
             run_actors(config, has_key, parts.stop.clone(), parts.kill.clone()),
         );
-        parts.until_stop("the check of issuers", reach.run());
         Ok(())
     }
 

@@ -485,12 +485,6 @@ pub(crate) mod trust;
 
 const UNREACHABLE: &str = "cannot reach";
 
-/// Whether a mint has failed because no connection to the issuer came about.
-pub fn is_unreachable(failure: &evermint_core::mint::Failure) -> bool {
-    failure.class == evermint_core::mint::FailureClass::Unsent
-        && failure.cause.contains(UNREACHABLE)
-}
-
 fn unsent(cause: String) -> NoAnswer {
     NoAnswer::Unsent {
         cause,

@@ -222,6 +222,15 @@ impl Replica for ServerState {
         }))
     }
 
+    async fn get_history(
+        &self,
+        _: Request<wire::HistoryRequest>,
+    ) -> Result<Response<wire::HistoryResponse>, Status> {
+        Err(Status::unimplemented(
+            "this replica does not compare histories",
+        ))
+    }
+
     async fn take_over(
         &self,
         request: Request<wire::TakeOverRequest>,

@@ -9,6 +9,7 @@ use evermint_core::credential::{
     Credential, Doubt, LostMint, Phase, Reason, Refresh, Ticket, Verdict,
 };
 use evermint_core::derived;
+use evermint_core::failover::Failover;
 use evermint_core::id::ProviderId;
 use evermint_core::material_expiry;
 use evermint_core::profile::catalog::Catalog;
@@ -239,6 +240,7 @@ pub(crate) fn refresh(
             shard: u32::from(credential.shard.0),
             shard_epoch: a.epoch.0,
         }),
+        failover: credential.failover.as_ref().map(|f| failover(state, f)),
         lost: refresh.lost.as_ref().map(|l| lost(state, l)),
         material_expires_at_ms: material_expiry::expiries(refresh)
             .into_iter()
@@ -344,6 +346,23 @@ fn doubt(state: &State, doubt: &Doubt) -> v1::Doubt {
         since_ms: state.date(doubt.since).0,
         until_ms: state.date(doubt.until).0,
         answer_lost: change::is_answer_lost(state, doubt),
+    }
+}
+
+fn failover(state: &State, failover: &Failover) -> v1::Failover {
+    let failed = failover
+        .failed
+        .iter()
+        .filter(|(replica, _)| state.replicas.contains_key(*replica))
+        .map(|(replica, attempt)| v1::FailedAttempt {
+            replica: replica.0,
+            cause: attempt.cause.clone(),
+            failed_at_ms: state.date(attempt.at).0,
+        });
+
+    v1::Failover {
+        failed: failed.collect(),
+        substitute: failover.substitute.map(|replica| replica.0),
     }
 }
 

@@ -1,0 +1,74 @@
+//! Offers a credential to the next replica while the circuit breaker of this one keeps its mint from starting.
+//!
+//! A mint that fails moves by the rules in [`evermint_core::failover`]. But while a breaker is open, most mints never
+//! start, and so they never fail.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use evermint_core::command::{Command, PassCredential};
+use evermint_core::failover;
+use evermint_core::id::CredentialId;
+use tokio::time::sleep;
+
+use crate::app::AppState;
+use crate::mint;
+
+/// How long a mint waits for its issuer before it is offered, and the interval between offers.
+const OFFER_DELAY: Duration = Duration::from_secs(1);
+
+/// The same for a keep-alive. Nobody waits for it, and there can be very many.
+const KEEP_ALIVE_OFFER_DELAY: Duration = Duration::from_secs(60);
+
+/// How often a mint checks whether there is a replica to take it.
+const CANDIDATE_POLL_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Runs beside a mint's wait for admission.
+pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> Infallible {
+    let is_keep_alive = app
+        .view
+        .state()
+        .credentials
+        .get(id)
+        .is_some_and(|credential| app.is_keep_alive(credential));
+    let delay = if is_keep_alive {
+        KEEP_ALIVE_OFFER_DELAY
+    } else {
+        OFFER_DELAY
+    };
+
+    loop {
+        sleep(delay).await;
+        // Nearly all mints are admitted before this point, and should not pay for the size of this future.
+        Box::pin(offer(app, id)).await;
+    }
+}
+
+async fn offer(app: &AppState, id: &CredentialId) {
+    while !failover::is_possible(&app.view.state(), app.me.replica) {
+        sleep(CANDIDATE_POLL_INTERVAL).await;
+    }
+
+    let facts = app.facts(&app.view.state(), id);
+    let Some(credential) = &facts.credential else {
+        return;
+    };
+    sleep(credential.movable_from().since(app.view.now())).await;
+
+    let derivation = facts.derivation(credential, facts.next_borrower());
+    let Some(outage) = mint::with_due_mint(app, credential, derivation.as_ref(), |due| {
+        app.minter.outage(due)
+    }) else {
+        return;
+    };
+    let command = Command::PassCredential(PassCredential {
+        credential: id.clone(),
+        owner: app.me.replica,
+        attempt: credential.attempt,
+        cause: outage.await,
+    });
+
+    if let Err(error) = app.proposer.propose(command).await {
+        tracing::debug!(credential = %id, %error, "cannot offer a credential to another replica yet");
+    }
+}

@@ -1,0 +1,148 @@
+//! Applies the [failover rules](crate::failover) to the results of mints.
+
+use std::time::Duration;
+
+use super::Tx;
+use crate::command::{CommitMint, Done, FailMint, Outcome, PassCredential};
+use crate::credential::{Credential, Phase, Reason, Refresh};
+use crate::failover::{self, FailedAttempt};
+use crate::id::{CredentialId, ReplicaId, TicketId};
+use crate::mint::{Failure, FailureClass};
+
+/// A token with less time left moves after a single failed connection, because a second timeout could outlast it.
+const URGENT_TIME_LEFT: Duration = Duration::from_secs(30);
+
+/// The defaults of a replica's circuit breaker: the failures that open it, and its longest pause in multiples of the
+/// backoff base.
+const BREAKER_FAILURES: u32 = 5;
+const BREAKER_PAUSE_MAX: u64 = 30;
+
+impl Tx<'_> {
+    pub(super) fn commit_and_end_failover(&mut self, command: &CommitMint) -> Outcome {
+        let holder = self.ticket_holder(&command.credential, command.ticket);
+        let done = self.commit_mint(command)?;
+
+        if let Some(replica) = holder
+            && let Some(stored) = self.state.credentials.get(&command.credential)
+            && stored.failover.is_some()
+        {
+            let mut credential = stored.as_ref().clone();
+            credential.note_success(self.state, replica, self.stamp.at);
+            self.put_credential(credential);
+        }
+        Ok(done)
+    }
+
+    pub(super) fn fail_and_consider_failover(&mut self, command: &FailMint) -> Outcome {
+        let holder = self.ticket_holder(&command.credential, command.ticket);
+        let done = self.fail_mint(command)?;
+
+        if let Some(replica) = holder
+            && failover::is_possible(self.state, replica)
+            && may_be_local(command.failure.class)
+            && let Ok(credential) = self.credential(&command.credential)
+            // A mint in doubt may have consumed the refresh token, and has its own rules.
+            && credential.phase == Phase::Idle
+        {
+            self.fail_over(credential, replica, &command.failure);
+        }
+        Ok(done)
+    }
+
+    pub(super) fn pass_credential(&mut self, command: &PassCredential) -> Outcome {
+        let mut credential = self.credential(&command.credential)?;
+        let now = self.stamp.at;
+
+        let is_current = credential.attempt == command.attempt
+            && failover::owner_of(self.state, credential.shard) == Some(command.owner);
+        if !is_current || now < credential.movable_from() {
+            return Ok(Done::Changed(false));
+        }
+
+        // The error of a real request tells an operator more than the state of the circuit breaker does.
+        let earlier = credential
+            .failover
+            .as_ref()
+            .and_then(|failover| failover.failed.get(&command.owner));
+        let cause = earlier
+            .map_or(&command.cause, |attempt| &attempt.cause)
+            .clone();
+        credential.note_failure(command.owner, FailedAttempt { cause, at: now });
+        credential.pass_on(self.state, command.owner, now);
+        self.put_credential(credential);
+        Ok(Done::Changed(true))
+    }
+
+    /// The replica that holds `ticket`, unless the ticket is already settled.
+    fn ticket_holder(&self, id: &CredentialId, ticket: TicketId) -> Option<ReplicaId> {
+        let open = self.state.credentials.get(id)?.open_ticket()?;
+        (open.id == ticket).then_some(open.owner)
+    }
+
+    fn fail_over(&mut self, mut credential: Credential, replica: ReplicaId, failure: &Failure) {
+        let now = self.stamp.at;
+        let attempt = FailedAttempt {
+            cause: failure.cause.clone(),
+            at: now,
+        };
+        let is_repeated = credential.note_failure(replica, attempt);
+
+        let has_no_response = matches!(failure.class, FailureClass::Unsent | FailureClass::Unclear);
+        let is_awaited = credential.value.is_none()
+            || credential.trial().is_some()
+            || credential.needed_by().since(now) < URGENT_TIME_LEFT;
+        let mut has_moved = false;
+        if is_repeated || (has_no_response && is_awaited) {
+            has_moved = credential.pass_on(self.state, replica, now);
+        }
+
+        let is_first_round = credential
+            .failover
+            .iter()
+            .all(|failover| failover.next_round_at.is_none());
+        if let Some(refresh) = credential
+            .refresh
+            .as_mut()
+            .filter(|refresh| refresh.failures > 0)
+        {
+            if has_moved && is_first_round && failure.class == FailureClass::Unsent {
+                // The issuer has seen no request, so the next replica need not wait out this one's backoff.
+                let soon = now + Duration::from_millis(self.settings().backoff_base_ms);
+                refresh.due_at = refresh.due_at.min(soon);
+            } else if !failure.class.is_refusal() {
+                self.keep_breaker_pace(refresh);
+            }
+        }
+        self.put_credential(credential);
+    }
+
+    /// Delays a retry as a single circuit breaker would. Each replica has its own breaker, so an issuer that is down would
+    /// otherwise get more requests from a credential that moves than from one that stays (G16).
+    fn keep_breaker_pace(&self, refresh: &mut Refresh) {
+        // An operator waits for a rotation, and the retry of a lost mint has to stay within the issuer's grace period.
+        let is_timed = refresh.due_reason == Reason::Rotate || refresh.lost.is_some();
+        if refresh.failures < BREAKER_FAILURES || is_timed {
+            return;
+        }
+
+        let settings = self.settings();
+        let bases = 2_u64
+            .saturating_pow(refresh.failures - BREAKER_FAILURES + 1)
+            .min(BREAKER_PAUSE_MAX);
+        let pause_ms = (settings.backoff_base_ms * bases).min(settings.backoff_cap_ms);
+        refresh.due_at = refresh
+            .due_at
+            .max(self.stamp.at + Duration::from_millis(pause_ms));
+    }
+}
+
+/// Whether the same request could succeed from another replica.
+fn may_be_local(class: FailureClass) -> bool {
+    match class {
+        FailureClass::Unsent | FailureClass::Transient | FailureClass::Unclear => true,
+        // A firewall, an IP allowlist, or a host that lacks the cloud role.
+        FailureClass::UnknownRefusal | FailureClass::ConfigRefused => true,
+        // Evermint does not work around a rate limit by changing its address.
+        FailureClass::Throttled | FailureClass::GrantRefused => false,
+    }
+}
