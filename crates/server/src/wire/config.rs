@@ -35,7 +35,10 @@ const CONNECTIONS_PER_PEER_MIN: usize = 1_024;
 /// The id of a cluster's first data key.
 const FIRST_DATA_KEY: DataKeyId = DataKeyId(1);
 
-pub(crate) fn issuers(settings: &Settings) -> Result<evermint_minter::Config> {
+pub(crate) fn issuers(
+    settings: &Settings,
+    host_variables: evermint_minter::HostVariables,
+) -> Result<evermint_minter::Config> {
     let ca_certificates = settings
         .issuers_ca_files
         .iter()
@@ -47,7 +50,7 @@ pub(crate) fn issuers(settings: &Settings) -> Result<evermint_minter::Config> {
         endpoint_overrides: settings.issuers_endpoint_overrides.clone(),
         token_file_dirs: settings.issuers_token_file_dirs.clone(),
         host_identity: settings.issuers_host_identity.clone(),
-        host_variables: evermint_minter::HostVariables::of_process(),
+        host_variables,
         commands: settings.exec_commands.clone(),
         proxies: proxies::read(
             &settings.issuers_proxies,

@@ -26,6 +26,7 @@ use anyhow::{Context, Result};
 use evermint_actors::Responses;
 use evermint_core::port::StateView as _;
 use evermint_gateway::RaftStatus;
+use evermint_minter::HostVariables;
 use evermint_replica::Node;
 use evermint_seal::Keyring;
 use parts::Parts;
@@ -67,6 +68,12 @@ impl RunningReplica {
     /// # Errors
     /// The problem with the settings, the key, the data directory or the addresses, and its remedy.
     pub async fn start(settings: Settings) -> Result<Self> {
+        Box::pin(Self::start_on(settings, HostVariables::of_process())).await
+    }
+
+    /// Like [`start`](Self::start), but finds the cloud's metadata service through `host` instead of the variables of
+    /// this process.
+    pub async fn start_on(settings: Settings, host: HostVariables) -> Result<Self> {
         settings.check()?;
         // Before anything is written into the directory.
         evermint_replica::check_format(&settings.data_dir).map_err(|e| explain(e, &settings))?;
@@ -77,7 +84,7 @@ impl RunningReplica {
             .as_deref()
             .map(AdminTokenFile::open)
             .transpose()?;
-        let outbound = Outbound::new(&settings)?;
+        let outbound = Outbound::new(&settings, host)?;
         let listener = listeners::api(&settings).await?;
         let api_addr = listener.local_addr().context("the API's address")?;
 

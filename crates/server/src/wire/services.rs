@@ -49,8 +49,8 @@ pub(super) struct Outbound {
 }
 
 impl Outbound {
-    pub(super) fn new(settings: &Settings) -> Result<Self> {
-        let issuers = config::issuers(settings)?;
+    pub(super) fn new(settings: &Settings, host: evermint_minter::HostVariables) -> Result<Self> {
+        let issuers = config::issuers(settings, host)?;
         Ok(Self {
             minter: Arc::new(HttpMinter::new(&issuers)?),
             web: Arc::new(WebClient::new(&issuers)?),
