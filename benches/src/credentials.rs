@@ -234,6 +234,7 @@ fn state(population: &Population, keyring: &Keyring) -> anyhow::Result<State> {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     }))?;
     Ok(world.state)
 }

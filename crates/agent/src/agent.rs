@@ -33,7 +33,7 @@ pub struct Agent {
 
 impl Agent {
     /// Creates or loads the local CA, opens the listeners, and serves the credentials of `client`. The agent enforces
-    /// rules, so build the client with [`enforces_rules`](evermint_client::Builder::enforces_rules).
+    /// rules, so build the client with [`enforces_destinations`](evermint_client::Builder::enforces_destinations).
     ///
     /// # Errors
     /// [`Error::Setting`], [`Error::State`] or [`Error::Listen`].

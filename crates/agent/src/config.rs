@@ -26,6 +26,8 @@ pub struct Config {
     pub state_dir: PathBuf,
     /// The file with certificate and key of the CA, if that is not in `state_dir`.
     pub ca_file: Option<PathBuf>,
+    /// The instances of a shared agent, as `HOST:PORT`. A host name may have several addresses, including this instance.
+    pub peers: Vec<String>,
     /// Who may use the agent of one sandbox.
     pub callers: Callers,
     /// If there are any, the only hosts without a credential that programs can reach besides `allow_local`: `PATTERN` or
@@ -67,6 +69,7 @@ impl Default for Config {
             network: false,
             state_dir: PathBuf::from("evermint-agent"),
             ca_file: None,
+            peers: Vec::new(),
             callers: Callers::default(),
             allow_hosts: Vec::new(),
             plain_proxies: Proxies::default(),

@@ -115,9 +115,8 @@ impl LocalEndpoints {
 pub(crate) fn probe(served: &Served, path: &str) -> Option<Response<Body>> {
     let problem = match (path, served) {
         ("/healthz", _) => return Some(text(StatusCode::OK, "ok\n")),
-        ("/readyz", Served::Many(all)) => {
-            (!all.is_ready()).then(|| "no gateway has accepted the agent's login yet".to_owned())
-        }
+        ("/readyz", Served::Many(all)) => all.readiness.why_not_ready().map(str::to_owned),
+        ("/servingz", Served::Many(all)) => all.readiness.why_not_serving().map(str::to_owned),
         ("/readyz", Served::One(state) | Served::Guarded(state, _)) => {
             let snapshot = state.client.snapshot();
             let waiting = (!snapshot.is_ready()).then_some("no gateway has sent a bundle yet");

@@ -8,6 +8,7 @@ use evermint_client::SharedClients;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::callers::Served;
+use crate::callers::readiness::Readiness;
 use crate::callers::sandboxes::Sandboxes;
 use crate::config::Config;
 use crate::error::Error;
@@ -45,8 +46,22 @@ impl SharedAgent {
         let (front, address) = bind(config.listen)?;
         let (inside, local_address) = bind(config.local_listen)?;
         let addresses = [address, local_address];
-        let common = Arc::new(Common::new(&config, &addresses, Inner::Network)?);
-        let sandboxes = Arc::new(Sandboxes::new(Arc::clone(&common), clients, only));
+
+        let connection = clients
+            .connect()
+            .map_err(|error| Error::setting("gateway", error.to_string()))?;
+        let mut common = Common::new(&config, &addresses, Inner::Network)?;
+        common.connection = Some(connection.clone());
+        let common = Arc::new(common);
+
+        let sandboxes = Arc::new(Sandboxes::new(
+            Arc::clone(&common),
+            clients,
+            only,
+            Readiness::new(connection),
+        ));
+        tokio::spawn(Arc::clone(&sandboxes).watch_readiness(config.peers.clone()));
+
         let server = AgentServer::new(common, Served::Many(Arc::clone(&sandboxes)), &config);
         server.listen_for_many(front, connections_max());
         server.listen(inside, ConnectionKind::Local);
@@ -67,7 +82,14 @@ impl SharedAgent {
     /// # Errors
     /// If the cluster refuses it.
     pub async fn log_in(&self) -> Result<(), evermint_client::Error> {
-        self.sandboxes.check_login().await
+        self.sandboxes.readiness.authenticate().await
+    }
+
+    /// Lets the probes fail and asks programs to reconnect, so that a load balancer moves them to other instances. The agent
+    /// keeps serving until [`shutdown`](Self::shutdown).
+    pub fn announce_stop(&self) {
+        self.sandboxes.readiness.announce_stop();
+        self.server.stop_keep_alive();
     }
 
     /// As [`Agent::shutdown`](crate::Agent::shutdown).

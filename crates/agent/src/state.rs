@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use evermint_client::{Call, Client};
+use evermint_client::{AgentConnection, Call, Client};
 use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 
@@ -32,6 +32,8 @@ pub(crate) struct Common {
     pub(crate) metrics: Metrics,
     /// Takes the spans of calls.
     pub(crate) spans: Option<mpsc::Sender<SpanData>>,
+    /// The own connection of a shared agent to the cluster.
+    pub(crate) connection: Option<AgentConnection>,
     record_calls: bool,
     call_log: Option<mpsc::Sender<Vec<Call>>>,
 }
@@ -70,6 +72,7 @@ impl Common {
             all_tasks: Tasks::default(),
             metrics: Metrics::default(),
             spans: config.spans.clone(),
+            connection: None,
             record_calls: config.record_calls,
             call_log: config.call_log.clone(),
         })
@@ -87,7 +90,8 @@ impl Common {
                 recorder,
                 client.clone(),
                 self.call_log.clone(),
-                self.metrics.unlogged.clone(),
+                self.connection.clone(),
+                &self.metrics,
             )
         });
         let state = AgentState {

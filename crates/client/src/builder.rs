@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use tonic::transport::Certificate;
 
 use crate::bundle::cache::NewestBundle;
+use crate::bundle::content::Enforcement;
 use crate::bundle::snapshot::Snapshot;
 use crate::client::Client;
 use crate::error::Error;
@@ -26,8 +27,9 @@ use crate::follow::connections::{Connections, check_ca};
 use crate::follow::driver::Driver;
 use crate::follow::endpoints::{Backoff, Endpoints};
 use crate::follow::jitter::Jitter;
+use crate::follow::lookup::{Addresses, PeriodicLookup};
 use crate::follow::pool::Pool;
-use crate::follow::resolve::{Addresses, PeriodicLookup, Resolve, SystemResolver};
+use crate::follow::resolve::{Resolve, SystemResolver};
 use crate::follow::scheduler::Scheduler;
 use crate::follow::url::Url;
 use crate::login::sandbox_token::{InitialToken, Renewals, TokenRenewer};
@@ -49,7 +51,7 @@ pub struct Builder {
     ca: Option<Certificate>,
     certificate: Option<Arc<CertifiedKey>>,
     plaintext: bool,
-    enforces_rules: bool,
+    enforcement: Enforcement,
     max_staleness: Duration,
     timing: Timing,
     clock: Arc<dyn Clock>,
@@ -75,7 +77,7 @@ impl Default for Builder {
             ca: None,
             certificate: None,
             plaintext: false,
-            enforces_rules: false,
+            enforcement: Enforcement::Nothing,
             max_staleness: MAX_STALENESS,
             timing: Timing::default(),
             clock: Arc::new(SystemClock),
@@ -175,7 +177,16 @@ impl Builder {
     /// Declares that this program checks each request against [`Credential::access`](crate::Credential::access) and
     /// [`Route::access`](crate::Route::access). Otherwise, the tokens of attachments and routes with rules are unavailable.
     pub fn enforces_rules(mut self) -> Self {
-        self.enforces_rules = true;
+        self.enforcement = self.enforcement.max(Enforcement::Rules);
+        self
+    }
+
+    /// Like [`enforces_rules`](Self::enforces_rules), for a program that also enforces [`Snapshot::allows_host`] and
+    /// follows [`Route::query`](crate::Route::query), [`base_url_is_exact`](crate::Route::base_url_is_exact),
+    /// [`credential_headers`](crate::Route::credential_headers) and
+    /// [`plain_http_networks`](crate::Route::plain_http_networks). Otherwise, tokens that depend on these are unavailable.
+    pub fn enforces_destinations(mut self) -> Self {
+        self.enforcement = Enforcement::Destinations;
         self
     }
 
@@ -266,7 +277,7 @@ impl Builder {
         let driver = Driver {
             sandbox: self.sandbox,
             workspace: self.workspace,
-            enforces_rules: self.enforces_rules,
+            enforcement: self.enforcement,
             replaceable,
             max_staleness: self.max_staleness,
             clock: Arc::clone(&self.clock),
@@ -296,6 +307,20 @@ impl Builder {
         };
         tasks.spawn_on(driver.run(), &runtime);
         Ok(Client::new(state, progress, tasks))
+    }
+
+    /// Connections with these settings that belong to no sandbox.
+    pub(crate) fn own_connections(&self) -> Result<Connections, Error> {
+        Ok(Connections {
+            urls: self.check()?,
+            ca: self.ca.clone(),
+            certificate: self.certificate.clone(),
+            source: None,
+            clock: Arc::clone(&self.clock),
+            timing: self.timing.clone(),
+            channels: HashMap::new(),
+            group: None,
+        })
     }
 
     fn check(&self) -> Result<Vec<Url>, Error> {

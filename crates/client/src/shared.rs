@@ -10,6 +10,7 @@ use tonic::Code;
 use crate::builder::Builder;
 use crate::client::Client;
 use crate::error::Error;
+use crate::follow::check_in::AgentConnection;
 use crate::login::agent::{AgentLogin, ShownSecret};
 
 /// Creates a client for each sandbox whose secret it is given. They share their connections.
@@ -40,6 +41,14 @@ impl SharedClients {
             .clone()
             .token_source(ShownSecret { secret, agent })
             .build()
+    }
+
+    /// Opens the agent's own connection to the cluster.
+    ///
+    /// # Errors
+    /// As [`Builder::build`].
+    pub fn connect(&self) -> Result<AgentConnection, Error> {
+        AgentConnection::start(self.settings.own_connections()?, Arc::clone(&self.login))
     }
 
     /// Waits until a gateway answers to the agent's login, without a time limit.

@@ -49,7 +49,7 @@ pub use metrics::Metrics;
 pub use operations::login::address::{LoginConfig, web_address};
 pub use ports::{
     AuditExport, BackupPieces, ClusterControl, ControlError, MemberRole, MemberStatus, Ports,
-    RaftStatus, RefreshPolicy, StoredResponses, Web,
+    ProgramSetting, RaftStatus, RefreshPolicy, StoredResponses, Web,
 };
 pub use replica_state::ReadLimits;
 pub use server::{ClientCertificates, Config, ServerError, TlsFiles, serve};

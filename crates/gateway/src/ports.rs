@@ -10,6 +10,7 @@ use evermint_core::audit::Origin;
 use evermint_core::credential::RefreshConfig;
 use evermint_core::field::FieldError;
 use evermint_core::id::{CredentialId, Name, Position, ReplicaId, SessionId, TicketId, Workspace};
+use evermint_core::network::IpNetwork;
 use evermint_core::port::{Prober, ProposeError, Proposer, ShareAnswers, ShareHandler, StateView};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::secret::{Sealed, Secret};
@@ -47,6 +48,22 @@ pub struct Ports {
     pub metrics: Metrics,
     /// The export of the audit trail, if sensitive calls depend on it.
     pub audit_export: Option<Arc<dyn AuditExport>>,
+    /// The networks in which routes may use plain HTTP.
+    pub http_networks: Vec<IpNetwork>,
+    /// Computes the variables of a program that uses a shared agent.
+    pub program_environment: fn(ProgramSetting<'_>) -> BTreeMap<String, String>,
+}
+
+/// What determines the variables of a program that uses a shared agent.
+pub struct ProgramSetting<'a> {
+    /// The bundle of its sandbox. The tokens only decide the shape of the placeholders.
+    pub bundle: evermint_proto::v1::Bundle,
+    /// The agent's scheme, host and port.
+    pub url: &'a str,
+    /// The secret of its sandbox.
+    pub secret: &'a str,
+    /// The directory in which it has the agent's public files.
+    pub files: Option<&'a str>,
 }
 
 /// The export of the audit trail.

@@ -153,6 +153,10 @@ impl FakeCluster {
             web: Arc::new(self.clone()),
             metrics: crate::Metrics::default(),
             audit_export: None,
+            http_networks: Vec::new(),
+            program_environment: |program| {
+                [("SECRET".to_owned(), program.secret.to_owned())].into()
+            },
         }
     }
 

@@ -16,6 +16,7 @@ mod kek;
 mod keyring;
 mod login;
 pub mod refresh_token;
+pub mod report_key;
 pub mod rotation;
 pub mod sandbox_secret;
 

@@ -89,6 +89,7 @@ impl World {
                 identity: None,
                 ttl_ms: None,
                 user: None,
+                allowed_hosts: Vec::new(),
             }));
         }
         commands.push(self.route());
@@ -172,6 +173,7 @@ impl World {
             model: "m".to_owned(),
             timeout_secs: 0,
             limit_models: false,
+            upstream: Default::default(),
         })
     }
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod lobby;
 pub(crate) mod quota;
+pub(crate) mod readiness;
 pub(crate) mod sandboxes;
 pub(crate) mod secret;
 

@@ -1,7 +1,6 @@
 //! The sandboxes of a shared agent. It follows each from the first request with its secret until it ends or is idle.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::quota::Quota;
+use super::readiness::Readiness;
 use super::secret;
 use crate::error_response::ErrorResponse;
 use crate::state::{AgentState, Common};
@@ -27,6 +27,10 @@ const CHECKS_MAX: usize = 128;
 const CHECK_TIMEOUT: Duration = Duration::from_secs(15);
 /// A sandbox is dropped after one such period without a request or a connection.
 const IDLE_PERIOD: Duration = Duration::from_secs(900);
+/// How long the last calls of a sandbox are kept for a cluster that does not answer.
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(300);
+/// The same when the agent stops. That is enough to leave a replica that hangs.
+const SHUTDOWN_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The digest of a secret, so that the time of a lookup reveals nothing.
 type Key = [u8; 32];
@@ -40,7 +44,7 @@ pub(crate) struct Sandboxes {
     only: Option<String>,
     known: Mutex<HashMap<Key, Entry>>,
     checks: Arc<Semaphore>,
-    has_login: AtomicBool,
+    pub(crate) readiness: Readiness,
     followers: TaskTracker,
     stop: CancellationToken,
 }
@@ -52,28 +56,29 @@ struct Entry {
 }
 
 impl Sandboxes {
-    pub(crate) fn new(common: Arc<Common>, clients: SharedClients, only: Option<String>) -> Self {
+    pub(crate) fn new(
+        common: Arc<Common>,
+        clients: SharedClients,
+        only: Option<String>,
+        readiness: Readiness,
+    ) -> Self {
         Self {
             common,
             clients,
             only,
             known: Mutex::default(),
             checks: Arc::new(Semaphore::new(CHECKS_MAX)),
-            has_login: AtomicBool::new(false),
+            readiness,
             followers: TaskTracker::new(),
             stop: CancellationToken::new(),
         }
     }
 
-    pub(crate) async fn check_login(&self) -> Result<(), ClientError> {
-        self.clients.check_login().await?;
-        self.has_login.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Whether the cluster has accepted the agent's login. An outage does not change that.
-    pub(crate) fn is_ready(&self) -> bool {
-        self.has_login.load(Ordering::Relaxed)
+    /// Keeps the readiness current until the agent stops.
+    pub(crate) async fn watch_readiness(self: Arc<Self>, peers: Vec<String>) {
+        self.stop
+            .run_until_cancelled(self.readiness.watch(&peers, &self.common.metrics))
+            .await;
     }
 
     /// Updates the metric by which an operator sees an outage before calls fail.
@@ -171,7 +176,7 @@ impl Sandboxes {
                 return;
             }
         };
-        let _counted = Counted::new(&self.common.metrics.sandboxes);
+        let counted = Counted::new(&self.common.metrics.sandboxes);
         let (name, quota) = (
             client.snapshot().sandbox_name().to_owned(),
             Quota::default(),
@@ -188,8 +193,16 @@ impl Sandboxes {
             () = self.remove_when_idle(key, &quota) => {}
             () = self.stop.cancelled() => {}
         }
+        drop(counted);
+
         if let Some(recording) = recording {
-            recording.finish().await;
+            let deadline = async {
+                self.stop
+                    .run_until_cancelled(sleep(LAST_REPORT_TIMEOUT))
+                    .await;
+                sleep(SHUTDOWN_REPORT_TIMEOUT).await;
+            };
+            Box::pin(recording.finish_before(deadline)).await;
         }
     }
 

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use evermint_client::placeholder::host_matches;
-use evermint_core::network::{IpNetwork, is_loopback};
+use evermint_core::network::{IpNetwork, SpecialAddress, is_loopback};
 use evermint_core::proxy::Proxies;
 use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::net::{TcpStream, lookup_host};
@@ -20,15 +20,6 @@ use crate::proxy::ca::host_of;
 use crate::proxy::target::ProxyTarget;
 use crate::upstream::PlainConnection;
 use crate::upstream::connector::through;
-
-/// Metadata services outside of the link-local ranges: Azure, Alibaba, Oracle, AWS, Google.
-const METADATA: [IpAddr; 5] = [
-    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
-    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
-    IpAddr::V4(Ipv4Addr::new(192, 0, 0, 192)),
-    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
-    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
-];
 
 /// What counts as local, besides link-local addresses and metadata services.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -69,6 +60,9 @@ pub(crate) enum NoConnection {
          if programs may reach it"
     )]
     Local(IpAddr),
+    /// The host is not listed, and its address is in none of the allowed networks.
+    #[error("the host is not allowed")]
+    Unlisted,
     /// The address is the agent's own.
     #[error("the agent does not connect to itself")]
     Own,
@@ -120,8 +114,14 @@ impl Destinations {
         })
     }
 
-    /// Whether programs may reach an endpoint to which no credential is bound.
+    /// Whether programs may be allowed to reach an endpoint to which no credential is bound. For a host that is not listed,
+    /// its addresses decide when the proxy connects.
     pub(crate) fn allows_unbound(&self, endpoint: &ProxyTarget) -> bool {
+        let has_list = self.unbound.as_ref().is_some_and(|hosts| !hosts.is_empty());
+        self.is_listed(endpoint) || (has_list && !self.local_networks.is_empty())
+    }
+
+    fn is_listed(&self, endpoint: &ProxyTarget) -> bool {
         self.unbound
             .as_ref()
             .is_none_or(|hosts| hosts.iter().any(|host| host.allows(endpoint)))
@@ -146,7 +146,10 @@ impl Destinations {
     ) -> Result<TcpStream, NoConnection> {
         let connecting = async {
             let mut last = NoConnection::Unreachable(io::ErrorKind::NotFound.into());
-            let mut addresses = lookup_host((endpoint.host.as_str(), endpoint.port)).await?;
+            let mut addresses = match lookup_host((endpoint.host.as_str(), endpoint.port)).await {
+                Err(_) if !self.is_listed(endpoint) => return Err(NoConnection::Unlisted),
+                found => found?,
+            };
             let mut attempts = JoinSet::new();
             loop {
                 match addresses
@@ -193,10 +196,12 @@ impl Destinations {
     /// Checks the addresses as far as they are known here: the proxy looks the name up again, and may use any of them.
     async fn check_behind_proxy(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {
         let addresses = timeout(LOOKUP, lookup_host((endpoint.host.as_str(), endpoint.port))).await;
+        let addresses = Vec::from_iter(addresses.into_iter().flatten().flatten());
+        if addresses.is_empty() && !self.is_listed(endpoint) {
+            return Err(NoConnection::Unlisted);
+        }
         addresses
             .into_iter()
-            .flatten()
-            .flatten()
             .try_for_each(|address| self.check(endpoint, address))
     }
 
@@ -226,57 +231,45 @@ impl Destinations {
 
     fn check(&self, endpoint: &ProxyTarget, address: SocketAddr) -> Result<(), NoConnection> {
         let ip = address.ip().to_canonical();
-        let is_here = ip.is_loopback() || ip.is_unspecified() || is_own_address(ip);
-        if is_here && self.own.contains(&address.port()) {
+        let is_here = || ip.is_loopback() || ip.is_unspecified() || is_own_address(ip);
+        if self.own.contains(&address.port()) && is_here() {
             return Err(NoConnection::Own);
         }
-        let is_allowed = self.local_hosts.iter().any(|host| host.allows(endpoint))
+
+        let is_allowed_host = self.local_hosts.iter().any(|host| host.allows(endpoint));
+        if is_allowed_host
             || self
                 .local_networks
                 .iter()
-                .any(|network| network.contains(ip));
-        let meant = translated(ip);
-        let is_inner =
-            is_here || is_local(meant) || self.inner == Inner::Network && is_private(meant);
-        if is_inner && !is_allowed {
+                .any(|network| network.contains(ip))
+        {
+            return Ok(());
+        }
+
+        if !self.is_listed(endpoint) {
+            return Err(NoConnection::Unlisted);
+        }
+        if self.is_inner(ip) || is_here() {
             return Err(NoConnection::Local(ip));
         }
         Ok(())
     }
-}
 
-/// The IPv4 address in one of NAT64 (RFC 6052), or else the address itself.
-fn translated(ip: IpAddr) -> IpAddr {
-    match ip {
-        IpAddr::V6(v6) if v6.segments().starts_with(&[0x64, 0xff9b]) => {
-            let [.., a, b, c, d] = v6.octets();
-            IpAddr::from([a, b, c, d])
-        }
-        _ => ip,
-    }
-}
+    fn is_inner(&self, ip: IpAddr) -> bool {
+        use SpecialAddress as Kind;
 
-/// Whether an address is loopback, link-local or a metadata service.
-fn is_local(ip: IpAddr) -> bool {
-    METADATA.contains(&ip)
-        || ip.is_loopback()
-        || match ip {
-            IpAddr::V4(ip) => ip.is_link_local() || ip.octets()[0] == 0,
-            IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        match SpecialAddress::of(ip) {
+            Some(Kind::Unspecified | Kind::Loopback | Kind::LinkLocal | Kind::Metadata) => true,
+            // Networks of pods and companies use all of these ranges.
+            Some(
+                Kind::Private
+                | Kind::Shared
+                | Kind::Benchmarking
+                | Kind::Multicast
+                | Kind::Reserved,
+            ) => self.inner == Inner::Network,
+            Some(Kind::Documentation | Kind::ProtocolAssignment) | None => false,
         }
-}
-
-/// Whether an address is in a range that networks of pods and companies use.
-fn is_private(ip: IpAddr) -> bool {
-    match ip {
-        IpAddr::V4(ip) => {
-            ip.is_private()
-                || matches!(
-                    ip.octets(),
-                    [100, 64..128, ..] | [198, 18 | 19, ..] | [192, 0, 0, _] | [224..=255, ..]
-                )
-        }
-        IpAddr::V6(ip) => ip.segments()[0] >= 0xfc00,
     }
 }
 
@@ -341,6 +334,7 @@ mod tests {
             "[::ffff:127.0.0.1]:80",
             "[::ffff:169.254.169.254]:80",
             "[64:ff9b::a9fe:a9fe]:80",
+            "[2002:a9fe:a9fe::1]:80",
             "[fe80::1]:80",
             "[fd00:ec2::254]:80",
         ] {

@@ -57,6 +57,24 @@ fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
         || snapshot.bound_until_end(&endpoint.host, endpoint.port)
 }
 
+/// Checks an endpoint without a credential. Both the sandbox and the agent have to allow it.
+fn check_unbound(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), ErrorResponse> {
+    if !state
+        .client
+        .snapshot()
+        .allows_host(&endpoint.host, endpoint.port)
+    {
+        let text = format!(
+            "{endpoint} is not among the allowed hosts of this sandbox; `evermint sandbox create --allow-host` sets them"
+        );
+        return Err(ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text));
+    }
+    if !state.destinations.allows_unbound(endpoint) {
+        return Err(unbound(endpoint));
+    }
+    Ok(())
+}
+
 /// Handles `CONNECT`.
 pub(crate) async fn connect(
     server: &AgentServer,
@@ -79,8 +97,8 @@ pub(crate) async fn connect(
         return open(server, state, request, endpoint, ConnectionKind::Bound);
     }
     let record = record(state, request.method(), &endpoint);
-    if !state.destinations.allows_unbound(&endpoint) {
-        return record.end_with(refuse(&unbound(&endpoint)));
+    if let Err(why) = check_unbound(state, &endpoint) {
+        return record.end_with(refuse(&why));
     }
     let connecting = state.destinations.tunnel(&endpoint, state.limits.connect);
     let upstream = match connecting.await {
@@ -161,8 +179,8 @@ pub(crate) async fn absolute(
     }
     let method = request.method().clone();
     let refused = |why: ErrorResponse| record(state, &method, &endpoint).end_with(refuse(&why));
-    if !state.destinations.allows_unbound(&endpoint) {
-        return refused(unbound(&endpoint));
+    if let Err(why) = check_unbound(state, &endpoint) {
+        return refused(why);
     }
     let connecting = state.destinations.plain(&endpoint, state.limits.connect);
     match connecting.await {
@@ -351,6 +369,7 @@ fn authority(host: &HeaderValue) -> Option<Authority> {
 fn unconnected(endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
     let (status, reason) = match error {
         NoConnection::Unreachable(_) => UNREACHABLE,
+        NoConnection::Unlisted => return unbound(endpoint),
         NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
     };
     ErrorResponse::new(status, reason, format!("{endpoint}: {error}"))

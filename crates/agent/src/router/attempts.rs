@@ -108,7 +108,11 @@ impl<'a> Attempts<'a> {
         let may_differ = fallback.is_some() || location.is_some() || is_for_other_model;
         let kind = (may_differ && !is_other).then(|| {
             let (name, model, protocol) = (route.name(), route.model(), call.call.protocol());
-            format!("{name} {base_url} {model:?} {protocol} {is_for_other_model} {betas:?}")
+            // Token counting refuses betas that messages accept, so its repairs are remembered separately.
+            let counts = *call.call == RoutableCall::CountTokens;
+            format!(
+                "{name} {base_url} {model:?} {protocol} {counts} {is_for_other_model} {betas:?}"
+            )
         });
         let plain = |route: Route<'_>| Attempt {
             route: route.name().to_owned(),

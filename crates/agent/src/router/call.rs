@@ -1,5 +1,6 @@
 //! Recognizes inference calls by method and path.
 
+pub(crate) use evermint_core::profile::pasted_url::is_version;
 use http::{HeaderMap, Method};
 use percent_encoding::percent_decode_str;
 
@@ -229,14 +230,6 @@ fn versioned(path: &str) -> (&str, &str) {
         Some((version, rest)) if is_version(version) => (version, rest),
         _ => ("v1", path),
     }
-}
-
-/// `v1`, `v1beta`, `v1beta1`, …
-pub(crate) fn is_version(segment: &str) -> bool {
-    let mut bytes = segment.bytes();
-    bytes.next() == Some(b'v')
-        && bytes.next().is_some_and(|b| b.is_ascii_digit())
-        && bytes.all(|b| b.is_ascii_alphanumeric())
 }
 
 /// `models/MODEL:ACTION`, also below `projects/…/publishers/…`.

@@ -240,6 +240,11 @@ fn printable(text: &str, route: Route<'_>) -> String {
             text = text.replace(&form, "[token]");
         }
     }
+    for (_, secret) in super::gateway::header_secrets(route) {
+        if let Some(secret) = secret.expose_str() {
+            text = text.replace(secret, "[secret]");
+        }
+    }
     let words = text.split(|c: char| c.is_control() || c.is_whitespace());
     let line = Vec::from_iter(
         words.filter(|word| !word.is_empty() && !word.contains(super::bedrock::KEY_PREFIX)),

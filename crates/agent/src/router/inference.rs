@@ -13,6 +13,7 @@ use crate::access::Content;
 use crate::error_response::ErrorResponse;
 use crate::proxy::ca::OWN_HOSTS;
 use crate::router::attempts::{Attempt, Attempts, Outcome};
+use crate::router::azure::AzureCall;
 use crate::router::call::{Dialect, RoutableCall};
 use crate::router::routed_call::{CallBody, RoutedCall};
 use crate::router::{models, route};
@@ -34,6 +35,7 @@ pub(crate) async fn serve(
     let (head, body) = request.into_parts();
     let mut record = CallRecord::begin(state.recorder.as_ref(), &head.method);
     let (prefixed, path) = route::prefix(head.uri.path());
+    let path = AzureCall::of(path).map_or(path, |call| call.path);
     let named = head.headers.get(route::HEADER).map(HeaderValue::as_bytes);
     let named = named
         .map(String::from_utf8_lossy)

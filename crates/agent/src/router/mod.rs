@@ -1,9 +1,11 @@
 //! `inference.local`: sends model calls to the upstream of their route.
 
 pub(crate) mod attempts;
+mod azure;
 pub(crate) mod bedrock;
 pub(crate) mod call;
 pub(crate) mod check;
+pub(crate) mod gateway;
 pub(crate) mod inference;
 pub(crate) mod json_object;
 pub(crate) mod model_name;

@@ -7,13 +7,15 @@ use crate::router::call::{RoutableCall, is_version};
 use crate::router::json_object::JsonObject;
 use crate::router::model_name::published;
 use crate::router::vertex::Location;
-use crate::router::{vertex, watsonx};
+use crate::router::{azure, vertex, watsonx};
 
 /// The upstream of a route.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RouteTarget<'a> {
     /// An http(s) URL without a trailing slash.
     pub(crate) base_url: &'a str,
+    /// Whether no version is added to a base URL that has none.
+    pub(crate) is_exact: bool,
     pub(crate) model: &'a str,
     /// Whether the model is part of the path.
     pub(crate) model_in_path: bool,
@@ -44,7 +46,17 @@ impl RouteTarget<'_> {
         }
         let url = match Location::of_openapi(base) {
             Some(location) => location.url(call, self.model),
-            None => format!("{base}{}", self.path(call, streamed)),
+            None => {
+                let path = self.path(call, streamed);
+                format!(
+                    "{}{path}",
+                    if self.is_exact {
+                        azure::base_url(base, path.trim_start_matches('/'))
+                    } else {
+                        base
+                    }
+                )
+            }
         };
         // Anthropic's SDK marks calls with betas in the query, except on Vertex AI.
         let is_sent = |parameter: &&str| !(vertex::is_claude(base) && *parameter == "beta=true");
@@ -61,6 +73,11 @@ impl RouteTarget<'_> {
     pub(crate) fn model(&self, call: &RoutableCall) -> String {
         let is_openapi = Location::of_openapi(self.base_url).is_some();
         match call {
+            // Vertex AI counts tokens only for the name of a model, without its version.
+            RoutableCall::CountTokens if vertex::is_claude(self.base_url) => {
+                let model = vertex::claude_model(self.model);
+                model.split('@').next().unwrap_or_default().to_owned()
+            }
             _ if vertex::is_claude(self.base_url) => vertex::claude_model(self.model),
             RoutableCall::Generate { .. } if is_openapi => published(self.model).1.to_owned(),
             _ if is_openapi => vertex::openapi_model(self.model),
@@ -82,7 +99,7 @@ impl RouteTarget<'_> {
             (false, Some(path)) => path.to_owned(),
             (false, None) => {
                 let (version, rest) = call.own_path(&model);
-                if has_version(self.base_url) {
+                if self.is_exact || has_version(self.base_url) {
                     format!("/{rest}")
                 } else {
                     format!("/{version}/{rest}")
@@ -174,6 +191,7 @@ mod tests {
     fn target(base_url: &'static str) -> RouteTarget<'static> {
         RouteTarget {
             base_url,
+            is_exact: false,
             model: "m",
             model_in_path: false,
             path_override: None,

@@ -57,8 +57,15 @@ pub fn further_protocols(base_url: &str, provider_type: &str) -> &'static [&'sta
 
 /// Whether a route serves a protocol, or one that begins with this text.
 pub(crate) fn serves(route: Route<'_>, protocol: &str) -> bool {
-    let mut further = further_protocols(route.base_url(), route.provider_type()).iter();
+    let mut further = further(route).iter();
     declares(route, protocol) || further.any(|p| p.starts_with(protocol))
+}
+
+fn further(route: Route<'_>) -> &'static [&'static str] {
+    if route.protocols() == ["anthropic_messages"] {
+        return &[];
+    }
+    further_protocols(route.base_url(), route.provider_type())
 }
 
 fn declares(route: Route<'_>, protocol: &str) -> bool {
@@ -162,7 +169,7 @@ fn is_unfit(model: &str, call: &RoutableCall) -> bool {
 /// Explains that none of these routes takes a call.
 fn unserved<'a>(call: &RoutableCall, routes: impl IntoIterator<Item = Route<'a>>) -> String {
     let offers = routes.into_iter().map(|route| {
-        let further = further_protocols(route.base_url(), route.provider_type());
+        let further = further(route);
         let declared = route.protocols().iter().map(String::as_str);
         let further = further.iter().copied().filter(|p| !declares(route, p));
         let all: Vec<&str> = declared.chain(further).collect();

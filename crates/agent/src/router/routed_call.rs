@@ -12,12 +12,14 @@ use http_body::Body as _;
 
 use crate::error_response::ErrorResponse;
 use crate::router::attempts::Attempt;
+use crate::router::azure::AzureCall;
 use crate::router::call::{Dialect, RoutableCall, decoded, model_in_path};
 use crate::router::json_object::JsonObject;
 use crate::router::model_name::{is_realtime, likeness};
 use crate::router::rewrite::{RouteTarget, segment};
-use crate::router::{bedrock, route, vertex, watsonx};
+use crate::router::{bedrock, gateway, route, vertex, watsonx};
 use crate::upstream::body::{Body, BodyError, OutgoingBody, Recording, full};
+use crate::upstream::plain_http::AllowedNetworks;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::{UpstreamLimits, body, strip};
 
@@ -131,7 +133,9 @@ impl<'a> RoutedCall<'a> {
             CallBody::JsonObject { members, .. } => members.text("model"),
             CallBody::Raw(_) => None,
         };
+        let deployment = azure_call(head).and_then(|call| call.deployment);
         let model = match call {
+            _ if deployment.is_some() => deployment.map(decoded),
             RoutableCall::Generate { .. } | RoutableCall::Messages { streamed: Some(_) } => {
                 model_in_path(head.uri.path())
             }
@@ -171,6 +175,7 @@ impl<'a> RoutedCall<'a> {
         let (first, fallback) = route::base_urls(route, self.call);
         let target = RouteTarget {
             base_url: fallback.filter(|_| attempt.is_fallback).unwrap_or(&first),
+            is_exact: route.base_url_is_exact(),
             model: route.model(),
             model_in_path: route.model_in_path(),
             path_override: route.request_path_override(),
@@ -214,8 +219,10 @@ impl<'a> RoutedCall<'a> {
         for repair in &attempt.repairs {
             repair.apply_to_headers(&mut headers);
         }
+
+        let query = gateway::with_fixed_query(route, self.query(route, own_model));
         let uri = target
-            .uri(self.call, streamed, self.query(route, own_model).as_deref())
+            .uri(self.call, streamed, query.as_deref())
             .map_err(|problem| unusable(route, &problem))?;
         let mut request = Request::new(body.unwrap_or_else(body::empty));
         *request.method_mut() = self.head.method.clone();
@@ -232,6 +239,13 @@ impl<'a> RoutedCall<'a> {
             .cloned()
         {
             headers.insert("x-api-key", key);
+        }
+
+        gateway::add_credential_headers(route, &mut headers)?;
+        if let Some(networks) = route.plain_http_networks() {
+            request
+                .extensions_mut()
+                .insert(AllowedNetworks::new(networks));
         }
         *request.headers_mut() = headers;
         Ok(request)
@@ -253,7 +267,12 @@ impl<'a> RoutedCall<'a> {
             Auth::Query { param } => Some(param.as_str()),
             _ => None,
         };
-        let query = strip::query(self.head.uri.query(), own_parameter)?;
+        let mut query = strip::query(self.head.uri.query(), own_parameter)?;
+        if azure_call(self.head).is_some() {
+            // Azure's plain API refuses a dated version, and a route to a deployment has its own.
+            query = strip::query(Some(&query), Some("api-version"))?;
+        }
+
         let Some(model) = model.map(|model| format!("model={}", segment(&model))) else {
             return Some(query);
         };
@@ -267,6 +286,10 @@ impl<'a> RoutedCall<'a> {
         });
         Some(parameters.collect::<Vec<_>>().join("&"))
     }
+}
+
+fn azure_call(head: &Parts) -> Option<AzureCall<'_>> {
+    AzureCall::of(route::prefix(head.uri.path()).1)
 }
 
 /// Adds the route's headers. A header of the caller takes precedence if the route forwards it.

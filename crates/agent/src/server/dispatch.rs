@@ -3,12 +3,12 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::header::{PROXY_AUTHENTICATE, WWW_AUTHENTICATE};
+use http::header::{CONNECTION, PROXY_AUTHENTICATE, WWW_AUTHENTICATE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 
 use super::{AgentServer, ConnectionKind};
-use crate::callers::secret;
+use crate::callers::{Served, secret};
 use crate::error_response::{ErrorResponse, REASON, text};
 use crate::program::files::CERTIFICATES;
 use crate::proxy::ca::{host_of, is_own_host};
@@ -29,7 +29,16 @@ impl AgentServer {
         request: Request<Incoming>,
     ) -> Response<Body> {
         let (request, unread) = RequestBody::wrap(request);
-        let response = self.dispatch(kind, request).await;
+        let may_close = request.version() < Version::HTTP_2 && request.method() != Method::CONNECT;
+        let mut response = self.dispatch(kind, request).await;
+        if may_close && self.closing.is_cancelled() {
+            // An upgrade keeps its own header.
+            response
+                .headers_mut()
+                .entry(CONNECTION)
+                .or_insert(HeaderValue::from_static("close"));
+        }
+
         if response.headers().contains_key(REASON)
             && response.status() != StatusCode::REQUEST_TIMEOUT
         {
@@ -54,10 +63,14 @@ impl AgentServer {
                 is_for_proxy,
             );
         }
-        // A web page has no secret, so an agent that needs one can have any name.
-        if (is_front && !self.served.needs_secret() || *kind == ConnectionKind::Local)
-            && is_from_web_page(&request)
-        {
+
+        // A web page has no secret, so a listener that needs one can have any name. So can the local listener of a shared agent,
+        // which has no tokens to give.
+        let is_open = match kind {
+            ConnectionKind::Local => !matches!(self.served, Served::Many(_)),
+            _ => is_front && !self.served.needs_secret(),
+        };
+        if is_open && is_from_web_page(&request) {
             return text(
                 StatusCode::MISDIRECTED_REQUEST,
                 "the host name of the request does not belong to this agent\n",

@@ -43,6 +43,8 @@ const CONNECTIONS_MAX: usize = 4096;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for the headers of a request.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a shared agent that stops leaves idle connections open, since a request may be on its way.
+const LINGER: Duration = Duration::from_secs(1);
 /// Delay after a failed `accept`, for example without free file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 /// Time between the pings that find a dead peer on the network.
@@ -77,6 +79,8 @@ pub(crate) struct AgentServer {
     visitor: Option<Arc<Visitor>>,
     /// Cancelled when no new requests are accepted.
     drain: CancellationToken,
+    /// Cancelled when each response should close its connection.
+    closing: CancellationToken,
     connections: Arc<Semaphore>,
     /// Whether the program is on another machine. One on this machine gets no pings: it may be paused, or busy.
     is_remote: bool,
@@ -92,6 +96,7 @@ impl AgentServer {
             lobby: None,
             visitor: None,
             drain: CancellationToken::new(),
+            closing: CancellationToken::new(),
             is_remote: false,
             connections: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
         }
@@ -143,7 +148,9 @@ impl AgentServer {
                     }
                 }
             };
+            // Connections that are waiting in the queue would be reset when the listener closes.
             tokio::select! {
+                biased;
                 () = accept => {}
                 () = server.drain.cancelled() => {}
             }
@@ -160,6 +167,22 @@ impl AgentServer {
     pub(crate) async fn shutdown(&self, grace: Duration) -> bool {
         self.drain.cancel();
         self.common.all_tasks.stop(grace).await
+    }
+
+    pub(crate) fn stop_keep_alive(&self) {
+        self.closing.cancel();
+    }
+
+    /// Completes when a connection should take no more requests.
+    fn drained(&self) -> impl Future<Output = ()> + use<> {
+        let drain = self.drain.clone();
+        let is_shared = self.lobby.is_some();
+        async move {
+            drain.cancelled().await;
+            if is_shared {
+                sleep(LINGER).await;
+            }
+        }
     }
 
     async fn visit(mut self, stream: TcpStream, kind: ConnectionKind) {
@@ -188,7 +211,7 @@ impl AgentServer {
         let mut first = [0];
         let peeked = tokio::select! {
             peeked = timeout(HELLO_TIMEOUT, stream.peek(&mut first)) => peeked,
-            () = self.drain.cancelled() => return,
+            () = self.drained() => return,
         };
         // Close connections that send nothing.
         let Ok(Ok(1)) = peeked else { return };
@@ -247,6 +270,11 @@ impl AgentServer {
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(shown));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        if kind == ConnectionKind::Proxy && (self.lobby.is_some() || self.is_remote) {
+            // Some clients offer HTTP/2 to a proxy, and then cannot open a tunnel with it.
+            config.alpn_protocols.reverse();
+        }
+
         let acceptor = TlsAcceptor::from(Arc::new(config));
         if let Ok(Ok(stream)) = timeout(HELLO_TIMEOUT, acceptor.accept(stream)).await {
             self.requests(stream, kind).await;
@@ -258,7 +286,7 @@ impl AgentServer {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let drain = self.drain.clone();
+        let drained = self.drained();
         let mut builder = auto::Builder::new(TokioExecutor::new());
         // An upstream's response has its own date, or none.
         let adds_date = kind == ConnectionKind::Local;
@@ -293,7 +321,7 @@ impl AgentServer {
         // An aborted connection is not an error of the agent.
         tokio::select! {
             _ = connection.as_mut() => return,
-            () = drain.cancelled() => connection.as_mut().graceful_shutdown(),
+            () = drained => connection.as_mut().graceful_shutdown(),
         }
         let _ = connection.await;
     }

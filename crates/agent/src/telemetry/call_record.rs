@@ -11,6 +11,7 @@ use evermint_core::time::millis;
 use http::{Method, Response};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use http_body_util::BodyExt as _;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error_response::REASON;
 use crate::telemetry::recorder::Recorder;
@@ -27,6 +28,8 @@ pub(crate) struct CallRecord(Option<Running>);
 struct Running {
     recorder: Arc<Recorder>,
     call: Call,
+    /// Released after the call is recorded.
+    _running: TaskTrackerToken,
     began: Instant,
     is_model_call: bool,
     scanner: Option<UsageScanner>,
@@ -36,6 +39,7 @@ impl CallRecord {
     pub(crate) fn begin(recorder: Option<&Arc<Recorder>>, method: &Method) -> Self {
         Self(recorder.map(|recorder| Running {
             recorder: Arc::clone(recorder),
+            _running: recorder.running.token(),
             call: Call {
                 method: cut(method.as_str()),
                 ..Call::default()

@@ -4,13 +4,15 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use evermint_client::{Call, CallReport, CallTotals, Client};
+use evermint_client::{AgentConnection, Call, CallReport, CallTotals, Client, Error};
 use evermint_metrics::IntCounter;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
+use crate::telemetry::metrics::Metrics;
 use crate::telemetry::names;
 
 /// Time for which records are collected into a batch.
@@ -21,6 +23,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// Time for the last report when the agent stops.
 const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the calls that were cut at the end of a sandbox may take to be recorded.
+const CUT_CALLS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The limits of a report to the cluster.
 const REPORTED_CALLS_MAX: usize = 200;
 const REPORTED_TOTALS_MAX: usize = 64;
@@ -30,12 +34,15 @@ const REPORTED_TOTALS_MAX: usize = 64;
 pub(crate) struct Recorder {
     ended: Mutex<Vec<Call>>,
     has_ended: Notify,
+    /// Counts the calls that are not recorded yet.
+    pub(super) running: TaskTracker,
 }
 
 /// The task that empties a recorder.
 pub(crate) struct Recording {
     stop: CancellationToken,
     task: JoinHandle<()>,
+    outputs: Arc<Outputs>,
 }
 
 struct Outputs {
@@ -45,6 +52,10 @@ struct Outputs {
     client: Client,
     log: Option<mpsc::Sender<Vec<Call>>>,
     unlogged: IntCounter,
+    unreported: IntCounter,
+    /// The own connection of a shared agent, which outlasts the sandbox's access.
+    connection: Option<AgentConnection>,
+    report_key: String,
     /// Has only the calls that the cluster has not confirmed.
     report: Mutex<CallReport>,
     has_unreported: Notify,
@@ -67,21 +78,24 @@ impl Recorder {
 }
 
 impl Recording {
-    /// `unlogged` counts the calls for which `log` had no room.
     pub(crate) fn start(
         recorder: Arc<Recorder>,
         client: Client,
         log: Option<mpsc::Sender<Vec<Call>>>,
-        unlogged: IntCounter,
+        connection: Option<AgentConnection>,
+        metrics: &Metrics,
     ) -> Self {
         let mut agent = [0; 8];
         aws_lc_rs::rand::fill(&mut agent).expect("the system has random numbers");
         let outputs = Outputs {
+            report_key: client.snapshot().report_key().to_owned(),
+            connection,
+            unreported: metrics.unreported.clone(),
             sandbox: client.snapshot().sandbox_name().to_owned(),
             recorder,
             client,
             log,
-            unlogged,
+            unlogged: metrics.unlogged.clone(),
             report: Mutex::new(CallReport {
                 agent: u64::from_le_bytes(agent),
                 ..CallReport::default()
@@ -89,28 +103,74 @@ impl Recording {
             has_unreported: Notify::new(),
         };
         let stop = CancellationToken::new();
-        let task = tokio::spawn(outputs.run(stop.clone()));
-        Self { stop, task }
+        let outputs = Arc::new(outputs);
+        let task = tokio::spawn(Arc::clone(&outputs).run(stop.clone()));
+        Self {
+            stop,
+            task,
+            outputs,
+        }
     }
 
     /// Passes on the last records.
     pub(crate) async fn finish(self) {
+        self.finish_before(sleep(LAST_REPORT_TIMEOUT)).await;
+    }
+
+    /// Passes on the last records, and gives up on the cluster when `deadline` completes.
+    pub(crate) async fn finish_before(self, deadline: impl Future<Output = ()>) {
+        let outputs = self.outputs;
+        outputs.recorder.running.close();
+        let _ = timeout(CUT_CALLS_TIMEOUT, outputs.recorder.running.wait()).await;
+
         self.stop.cancel();
         // The task does not fail.
         let _ = self.task.await;
+        outputs.pass_on();
+
+        tokio::select! {
+                   () = Box::pin(outputs.report_rest()) => {}
+                   () = deadline => {}
+        }
+        outputs
+            .unreported
+            .inc_by(lock(&outputs.report).calls.len() as u64);
     }
 }
 
 impl Outputs {
-    async fn run(self, stop: CancellationToken) {
+    async fn run(self: Arc<Self>, stop: CancellationToken) {
         tokio::select! {
             () = self.collect() => {}
             () = self.keep_reporting() => {}
             () = stop.cancelled() => {}
         }
-        self.pass_on();
-        // The call log has these calls anyway.
-        let _ = timeout(LAST_REPORT_TIMEOUT, self.report()).await;
+    }
+
+    async fn report_rest(&self) {
+        // Without its own connection, the agent cannot report for a sandbox that is gone.
+        let can_retry = self.connection.is_some() && !self.report_key.is_empty();
+        let mut pause = REPORT_INTERVAL;
+        while self.report().await.is_err() && can_retry {
+            sleep(pause).await;
+            pause = (pause * 2).min(RETRY_MAX);
+        }
+    }
+
+    async fn send(&self, report: CallReport) -> Result<(), Error> {
+        if let Some(connection) = &self.connection
+            && !self.report_key.is_empty()
+        {
+            match connection
+                .report_calls(&self.report_key, report.clone())
+                .await
+            {
+                // A replica of release 0.1.3 only takes reports in the name of the sandbox.
+                Err(Error::Refused(_)) => {}
+                outcome => return outcome,
+            }
+        }
+        self.client.report_calls(report).await
     }
 
     async fn collect(&self) {
@@ -162,11 +222,11 @@ impl Outputs {
         }
     }
 
-    async fn report(&self) -> Result<(), evermint_client::Error> {
+    async fn report(&self) -> Result<(), Error> {
         let report = lock(&self.report).clone();
         let reported = report.count;
         if !report.calls.is_empty() {
-            Box::pin(self.client.report_calls(report)).await?;
+            Box::pin(self.send(report)).await?;
             let mut report = lock(&self.report);
             let newer = usize::try_from(report.count - reported).unwrap_or(usize::MAX);
             let confirmed = report.calls.len().saturating_sub(newer);

@@ -15,6 +15,7 @@ use crate::access::{self, AccessRequest, Content, read_code};
 use crate::callers::quota::Slot;
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
+use crate::router::gateway;
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::call_span::CallSpan;
@@ -161,7 +162,10 @@ impl<'a> Exchange<'a> {
             request,
             protocol: Protocol::Negotiated,
             tokens: &[SentToken::Route(route)],
-            secrets: Vec::from_iter(secret),
+            secrets: secret
+                .into_iter()
+                .chain(gateway::header_secrets(route))
+                .collect(),
             content,
             streamed,
             connection: None,
@@ -211,7 +215,20 @@ impl<'a> Exchange<'a> {
             true => EchoedTokens::Block,
             false => state.echoed_tokens,
         };
+
+        // A gateway's key does not expire, so it is overwritten wherever a response quotes it.
+        let has_secret_headers =
+            matches!(tokens, [SentToken::Route(route)] if !route.credential_headers().is_empty());
+        let treatment = if has_secret_headers {
+            EchoedTokens::Block
+        } else {
+            treatment
+        };
         let mut echoes = EchoDetector::new(state, treatment, &mut request, attempt.secrets);
+        if has_secret_headers {
+            echoes.mask();
+        }
+
         let uri = request.uri().clone();
         if let Some((_, span)) = &mut self.running {
             span.add_to(request.headers_mut());

@@ -9,6 +9,7 @@ pub(crate) mod expect;
 pub(crate) mod first_token;
 pub(crate) mod lease;
 mod lfs;
+pub(crate) mod plain_http;
 pub(crate) mod refusal;
 pub(crate) mod rejected_token;
 pub(crate) mod request_body;
@@ -196,16 +197,25 @@ impl UpstreamClient {
     /// Sends a request and waits for the response headers. Dropping the future cancels the call.
     pub(crate) async fn call(
         &self,
-        request: Request<Body>,
+        mut request: Request<Body>,
         deadline: impl Into<Option<Instant>>,
     ) -> Result<Response<Incoming>, UpstreamFailure> {
+        let deadline = deadline.into();
+        if let Some(networks) = request
+            .extensions_mut()
+            .remove::<plain_http::AllowedNetworks>()
+        {
+            let pinned = Box::pin(networks.pin(&mut request)).await;
+            pinned.map_err(|error| UpstreamFailure::Unreachable(error.to_string()))?;
+        }
+
         let protocol = request.extensions().get::<Protocol>();
         let pool = match protocol.copied().unwrap_or_default() {
             Protocol::Negotiated => &self.negotiated,
             Protocol::Http1 => &self.http1,
             Protocol::Http2 => &self.http2,
         };
-        let (calling, deadline) = (pool.request(request), deadline.into());
+        let calling = pool.request(request);
         let answer = match deadline {
             Some(deadline) => timeout_at(deadline, calling).await,
             None => Ok(calling.await),

@@ -1,24 +1,8 @@
 //! Removes credentials of the caller and hop-by-hop headers from forwarded messages.
 
+use evermint_core::upstream::{CREDENTIAL_HEADERS, CREDENTIAL_PARAMETERS, parameter_name};
 use http::header::{CONNECTION, COOKIE, FORWARDED, HOST, HeaderName, SEC_WEBSOCKET_PROTOCOL, TE};
 use http::{HeaderMap, HeaderValue};
-use percent_encoding::percent_decode_str;
-
-/// A header whose name contains one of these is a credential.
-const CREDENTIAL_HEADERS: [&str; 12] = [
-    "authorization",
-    "api-key",
-    "apikey",
-    "access-key",
-    "auth-token",
-    "access-token",
-    "security-token",
-    "session-token",
-    "subscription-key",
-    "secret",
-    "credential",
-    "signature",
-];
 
 /// Identify the owner of the caller's credential, and are wrong for the route's credential.
 const OWNER_HEADERS: [&str; 4] = [
@@ -26,20 +10,6 @@ const OWNER_HEADERS: [&str; 4] = [
     "openai-project",
     "x-goog-user-project",
     "x-goog-iam-authority-selector",
-];
-
-/// Query parameters with credentials.
-const CREDENTIAL_PARAMETERS: [&str; 10] = [
-    "key",
-    "api_key",
-    "api-key",
-    "apikey",
-    "access_token",
-    "oauth_token",
-    "token",
-    "auth",
-    "sig",
-    "subscription-key",
 ];
 
 /// Headers for one connection only
@@ -90,10 +60,7 @@ fn subprotocol_credentials(headers: &mut HeaderMap) {
 /// Removes credentials and the parameter `also` from a query. `None` if nothing is left.
 pub(crate) fn query(query: Option<&str>, also: Option<&str>) -> Option<String> {
     let is_credential = |parameter: &str| {
-        let name = parameter.split('=').next().unwrap_or_default();
-        let name = percent_decode_str(name)
-            .decode_utf8_lossy()
-            .to_ascii_lowercase();
+        let name = parameter_name(parameter);
         let name = name.strip_prefix('$').unwrap_or(&name);
         CREDENTIAL_PARAMETERS.contains(&name)
             || also.is_some_and(|also| also.eq_ignore_ascii_case(name))

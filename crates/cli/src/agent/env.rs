@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use evermint_agent::{Config, RemoteAgent, prepare_state, write_program_files};
-use evermint_client::Snapshot;
+use evermint_client::{LoginRequired, Snapshot};
+use evermint_core::hosts::AgentUrl;
 use evermint_process::input;
 use evermint_process::stdio::{self, note};
 use evermint_proto::v1;
 use serde_json::json;
-use url::Url;
+use tonic::Code;
 
 use super::options::{SANDBOX, explained};
 use crate::common::context::ClientContext;
@@ -65,64 +66,80 @@ pub struct AgentInitArgs {
 
 /// The URL with its port, since the default port of a proxy differs between programs.
 fn origin(text: &str) -> Result<String> {
-    let url = Url::parse(text).ok().filter(|url| {
-        ["http", "https"].contains(&url.scheme())
-            && url.as_str() == url.origin().ascii_serialization() + "/"
-    });
-    let origin = url.and_then(|url| {
-        Some(format!(
-            "{}://{}:{}",
-            url.scheme(),
-            url.host()?,
-            url.port_or_known_default()?
-        ))
-    });
-    origin.ok_or_else(|| anyhow::anyhow!("must be http://HOST:PORT or https://HOST:PORT"))
+    let url: AgentUrl = text.parse().map_err(anyhow::Error::msg)?;
+    Ok(url.as_str().to_owned())
 }
 
 impl AgentEnvArgs {
     pub(super) async fn run(self, client: &ClientArgs) -> Result<()> {
         let client = ClientContext::new(client)?;
+        let url = self.url.as_deref().unwrap_or(SIDECAR);
+        let files = match &self.files {
+            Some(dir) => Some(absolute(dir)?),
+            None => fetch_files(url).await?,
+        };
+        let files = files.map(|dir| dir.display().to_string());
+
+        let (variables, logins) = self.variables(&client, url, files).await?;
+        for login in logins {
+            note(&format!("warning: {}", LoginRequired::from(login)));
+        }
+
+        if client.out.is_for_programs() {
+            return client.out.show_as(&variables, |_| ());
+        }
+        stdio::write(&lines(&variables, self.shell)?)
+    }
+
+    /// Returns the variables, and the connectors that the sandbox's user still has to connect.
+    async fn variables(
+        &self,
+        client: &ClientContext,
+        url: &str,
+        files: Option<String>,
+    ) -> Result<(BTreeMap<String, String>, Vec<v1::LoginRequired>)> {
+        let mut secret = None;
+        if self.url.is_some() && !self.no_secret {
+            let request = v1::IssueSandboxEnvironmentRequest {
+                workspace: client.workspace.clone(),
+                sandbox: self.sandbox.clone(),
+                url: url.to_owned(),
+                files: files.clone().unwrap_or_default(),
+            };
+            if let Some(issued) = client
+                .gateways
+                .read_unless(Code::Unimplemented, request)
+                .await?
+            {
+                return Ok((issued.variables, issued.logins));
+            }
+
+            let request = v1::IssueSandboxSecretRequest {
+                workspace: client.workspace.clone(),
+                sandbox: self.sandbox.clone(),
+            };
+            secret = Some(client.gateways.write(request).await?.secret);
+        }
+
+        // For a sidecar, the caller may have only the sandbox's own token. And a replica of release 0.1.3 lacks the method.
         let request = v1::GetBundleRequest {
             workspace: client.workspace.clone(),
             sandbox: self.sandbox.clone(),
             ..Default::default()
         };
-        let snapshot = Snapshot::without_tokens(
-            client
-                .gateways
-                .read(request)
-                .await?
-                .bundle
-                .unwrap_or_default(),
-        );
-        let mut secret = None;
-        if self.url.is_some() && !self.no_secret {
-            let request = v1::IssueSandboxSecretRequest {
-                workspace: client.workspace.clone(),
-                sandbox: self.sandbox,
-            };
-            secret = Some(client.gateways.write(request).await?.secret);
-        }
-        let url = self.url.as_deref().unwrap_or(SIDECAR);
-        let files = match self.files {
-            Some(dir) => Some(absolute(dir)?),
-            None => fetch_files(url).await?,
-        };
-        let files = files.map(|dir| dir.display().to_string());
-        let variables = RemoteAgent {
+        let bundle = client
+            .gateways
+            .read(request)
+            .await?
+            .bundle
+            .unwrap_or_default();
+        let logins = bundle.logins.clone();
+        let agent = RemoteAgent {
             url,
             secret: secret.as_deref(),
             files: files.as_deref(),
-        }
-        .environment(&snapshot);
-        for login in snapshot.logins_required() {
-            note(&format!("warning: {login}"));
-        }
-        if client.out.is_for_programs() {
-            return client.out.show_as(&variables, |_| ());
-        }
-        stdio::write(&lines(&variables, self.shell)?)
+        };
+        Ok((agent.environment(&Snapshot::without_tokens(bundle)), logins))
     }
 }
 

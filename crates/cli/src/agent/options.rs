@@ -230,7 +230,7 @@ impl AgentArgs {
         let mut builder = Client::builder()
             .endpoints(&args.gateway)
             .workspace(&args.workspace)
-            .enforces_rules()
+            .enforces_destinations()
             .max_staleness(self.max_staleness.get());
         if let Some(pem) = args.authority()? {
             builder = builder.ca_certificate(pem);

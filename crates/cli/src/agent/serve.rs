@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::Result;
 use evermint_agent::{Config, SharedAgent};
 use evermint_client::{AgentLogin, SharedClients, TokenFile};
+use evermint_core::hosts::HostPattern;
 use evermint_process::duration::Time;
 use evermint_process::exit::{advised, usage};
 use evermint_process::logs::log_to_stderr;
@@ -68,7 +69,7 @@ pub struct AgentServeArgs {
     /// Address for calls and proxy requests.
     #[arg(long, default_value = "127.0.0.1:7480", value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// Loopback address for health checks, metrics and metadata endpoints.
+    /// Address for health checks, metrics and metadata endpoints. It must be loopback, except for a shared agent.
     #[arg(long, default_value = "127.0.0.1:7481", value_name = "IP:PORT")]
     local_listen: SocketAddr,
     /// Accept calls from other machines, with TLS only. Any program that reaches the address can use the sandbox's
@@ -78,6 +79,14 @@ pub struct AgentServeArgs {
     /// Time for unfinished calls when the agent is stopped.
     #[arg(long, default_value = "30s", value_name = "TIME")]
     shutdown_grace: Time,
+    /// Time for which a shared agent keeps accepting calls after a stop signal, while its probes fail. Give your load
+    /// balancer enough time to notice. The time of --shutdown-grace begins afterwards.
+    #[arg(long, default_value = "0", value_name = "TIME")]
+    shutdown_delay: Time,
+    /// The addresses of all instances of a shared agent, or a host name that resolves to them. An instance that has lost the
+    /// cluster then fails /servingz while another one is ready.
+    #[arg(long, requires = "shared", value_delimiter = ',', value_parser = peer, value_name = "HOST:PORT")]
+    peers: Vec<String>,
     #[command(flatten)]
     args: AgentArgs,
 }
@@ -96,6 +105,7 @@ impl AgentServeArgs {
             local_listen: self.local_listen,
             network: self.insecure_network,
             ca_file: self.ca_file.clone(),
+            peers: self.peers.clone(),
             ..Config::default()
         };
         let Some(sandbox) = beside else {
@@ -152,14 +162,13 @@ impl AgentServeArgs {
             signal = stop.wait() => signal,
             Err(refused) = log_in(&agent) => return Err(refused),
         };
-        Ok(self
-            .stop(
-                signal,
-                stop,
-                agent.shutdown(self.shutdown_grace.get()),
-                exported,
-            )
-            .await)
+
+        let shutdown = async {
+            agent.announce_stop();
+            tokio::time::sleep(self.shutdown_delay.get()).await;
+            agent.shutdown(self.shutdown_grace.get()).await
+        };
+        Ok(self.stop(signal, stop, shutdown, exported).await)
     }
 
     async fn stop(
@@ -183,6 +192,13 @@ impl AgentServeArgs {
                 ExitCode::FAILURE
             }
         }
+    }
+}
+
+fn peer(text: &str) -> Result<String, &'static str> {
+    match text.parse::<HostPattern>() {
+        Ok(peer) if peer.port.is_some() && !peer.host.contains('*') => Ok(peer.to_string()),
+        _ => Err("must be HOST:PORT"),
     }
 }
 

@@ -254,6 +254,7 @@ pub(super) fn sandbox(given: Sandbox) -> v1::Resource {
         name: given.name,
         attachments: given.providers.into_iter().map(attachment).collect(),
         identity: given.identity.map(identity),
+        allowed_hosts: Vec::new(),
     });
     v1::Resource {
         sandbox,

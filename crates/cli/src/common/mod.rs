@@ -7,6 +7,7 @@ mod lists;
 pub mod out;
 pub(crate) mod prompt;
 pub mod queries;
+pub(crate) mod release;
 pub mod value;
 pub mod view;
 

@@ -3,16 +3,19 @@
 pub mod route_check;
 pub mod view;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::Result;
 use clap::builder::FalseyValueParser;
 use clap::{Args, Subcommand};
 use evermint_process::duration::Time;
+use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::release::require_current_replica;
 use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
 
 const SET_EXAMPLES: &str = "\
@@ -24,7 +27,9 @@ through HTTPS_PROXY if it is set. A failed check is a warning: the route is set 
 Examples:
   evermint inference set --provider vertex --model gemini-3.8-flash
   evermint inference set fast.local --provider openai --credential-key OPENAI_API_KEY \\
-      --model gpt-5.6-luna --timeout 60s";
+      --model gpt-5.6-luna --timeout 60s
+  evermint inference set --provider corp --model chat-1 --url https://corp.azure-api.net/openai/v1 \\
+      --header 'Ocp-Apim-Subscription-Key: {SUBSCRIPTION_KEY}'";
 
 /// Name of the default route.
 const LOCAL: &str = "inference.local";
@@ -64,6 +69,16 @@ pub struct InferenceSetArgs {
     /// Key of the provider's credential; the first one if not given.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
+    /// Send calls to this model gateway or server instead of the provider's own API. Give its base URL, or the URL of a
+    /// call as the vendor's console shows it.
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+    /// The API that --url serves. By default, the URL or the provider's type decides.
+    #[arg(long, requires = "url", value_parser = ["openai", "anthropic"], value_name = "API")]
+    protocol: Option<String>,
+    /// Add a header to each call (repeatable). For a secret, end the value with {KEY}, the key of a credential of the provider.
+    #[arg(long, value_name = "NAME: VALUE")]
+    header: Vec<String>,
     /// Time limit of one call, in whole seconds; the sandbox decides if not given.
     #[arg(long, value_name = "TIME")]
     timeout: Option<Time>,
@@ -108,7 +123,14 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         // Rounded up: 0 would mean no limit at all.
         timeout_secs: args.timeout.map_or(0, |t| t.as_millis().div_ceil(1_000)),
         limit_models: args.limit_models,
+        url: args.url.unwrap_or_default(),
+        protocol: args.protocol.unwrap_or_default(),
+        headers: headers(&args.header)?,
     };
+    if !request.url.is_empty() || !request.headers.is_empty() {
+        require_current_replica(client, "--url and --header").await?;
+    }
+
     let answer = client.gateways.write(request).await?;
     if args.limit_models
         && answer
@@ -116,7 +138,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
             .as_ref()
             .is_some_and(|route| !route.limit_models)
     {
-        return Err(evermint_process::exit::advised(
+        return Err(advised(
             format!(
                 "route {name} is set, but not limited: this replica does not know --limit-models"
             ),
@@ -134,6 +156,20 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         return route_check::report(&name, authorities.as_bytes(), client).await;
     }
     Ok(())
+}
+
+/// Splits each `NAME: VALUE` or `NAME=VALUE`. This is not a parser for clap, whose errors would repeat a secret value.
+fn headers(lines: &[String]) -> Result<BTreeMap<String, String>> {
+    let mut headers = BTreeMap::new();
+    for line in lines {
+        let (name, value) = line
+            .split_once([':', '='])
+            .ok_or_else(|| usage("--header must have the form 'NAME: VALUE'"))?;
+        if headers.insert(name.to_owned(), value.to_owned()).is_some() {
+            return Err(usage(format!("--header {name:?} is given twice")));
+        }
+    }
+    Ok(headers)
 }
 
 async fn get(name: String, read: ReadArgs, client: &ClientContext) -> Result<()> {

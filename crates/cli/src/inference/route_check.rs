@@ -44,7 +44,7 @@ async fn check(
         name: name.to_owned(),
     };
     let resolved = client.gateways.read(request).await.map_err(not_possible)?;
-    let snapshot = Snapshot::of_route(resolved.route.unwrap_or_default());
+    let snapshot = Snapshot::of_resolved(resolved);
     note("checking the route by one small call to its model (--no-check skips this)");
     check_route(&snapshot, proxies::of_environment(), authorities).await
 }
@@ -59,7 +59,9 @@ fn said(answer: &CheckAnswer) -> String {
 
 fn advice(status: u16) -> &'static str {
     match status {
-        401 | 403 => "check that the provider's account may use this model",
+        401 | 403 => {
+            "check that the provider's account may use this model; a gateway may also need --header"
+        }
         429 | 500.. => "the route may be right: run the command again later",
         _ => {
             "check the model's name, and the provider's region and project (`evermint provider get`)"

@@ -35,7 +35,7 @@ fn key(key: &str) -> Cell {
 
 impl Render for v1::Route {
     fn render(&self, page: &mut Page) {
-        page.fields(&[
+        let mut fields = vec![
             ("name", self.name.as_str().into()),
             ("workspace", self.workspace.as_str().into()),
             ("provider", self.provider.as_str().into()),
@@ -43,7 +43,17 @@ impl Render for v1::Route {
             ("model", model(self)),
             ("timeout", timeout(self.timeout_secs)),
             ("version", self.version.into()),
-        ]);
+        ];
+
+        for (name, value) in [("url", &self.url), ("protocol", &self.protocol)] {
+            if !value.is_empty() {
+                fields.push((name, value.as_str().into()));
+            }
+        }
+        for (name, value) in &self.headers {
+            fields.push(("header", format!("{name}: {value}").into()));
+        }
+        page.fields(&fields);
     }
 }
 

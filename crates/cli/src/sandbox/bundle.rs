@@ -262,6 +262,7 @@ mod tests {
                 key: "OLD".into(),
                 cause: "bound to nothing".into(),
             }],
+            ..Default::default()
         };
         let expiring = vec![v1::CredentialRef {
             provider: "idp".into(),

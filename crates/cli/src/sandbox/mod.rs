@@ -84,6 +84,10 @@ pub struct SandboxCreateArgs {
     /// End the sandbox after this time, with its narrowed tokens.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time>,
+    /// Let the sandbox reach only these hosts through an agent, besides the APIs of its providers (repeatable). A * stands
+    /// for one label and ** for several, and `none` allows no host. The list cannot be changed.
+    #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
+    allow_host: Vec<String>,
     /// Let the sandbox log in with identity tokens of this OpenID issuer, such as a Kubernetes cluster.
     #[arg(long, requires = "audience", requires = "claim", value_name = "URL")]
     issuer: Option<String>,
@@ -185,22 +189,27 @@ async fn create(args: SandboxCreateArgs, client: &ClientContext) -> Result<()> {
         }),
         ttl_ms: args.ttl.map(Time::as_millis),
         user: args.user.unwrap_or_default(),
+        allowed_hosts: args.allow_host,
     };
     client.out.report(&done, &register(client, request).await?)
 }
 
-/// Creates a sandbox. One that lacks the end or the user of the request is deleted again.
+/// Creates a sandbox. If an older replica has ignored a part of the request, the sandbox is deleted again.
 pub(crate) async fn register(
     client: &ClientContext,
     request: v1::CreateSandboxRequest,
 ) -> Result<v1::CreateSandboxResponse> {
     let (workspace, name) = (request.workspace.clone(), request.name.clone());
+    let has_hosts = !request.allowed_hosts.is_empty();
     let (has_ttl, user) = (request.ttl_ms.is_some(), request.user.clone());
     let answer = client.gateways.write(request).await?;
     let ignored = answer.sandbox.as_ref().and_then(|sandbox| {
         let lacks_end = has_ttl && sandbox.expires_at_ms.is_none();
         let of_user = (sandbox.user != user).then_some("--user");
-        of_user.or(lacks_end.then_some("--ttl"))
+        let lacks_hosts = has_hosts && sandbox.allowed_hosts.is_empty();
+        of_user
+            .or(lacks_end.then_some("--ttl"))
+            .or(lacks_hosts.then_some("--allow-host"))
     });
     if let Some(option) = ignored {
         let request = v1::DeleteSandboxRequest { workspace, name };

@@ -31,6 +31,9 @@ impl Render for v1::Sandbox {
         if !self.user.is_empty() {
             fields.insert(3, ("user", self.user.as_str().into()));
         }
+        if !self.allowed_hosts.is_empty() {
+            fields.push(("allowed hosts", self.allowed_hosts.join(", ").into()));
+        }
         let identity = self.identity.as_ref().map(identity);
         fields.extend(identity.map(|login| ("logs in by", login.into())));
         let end = self.expires_at_ms.map(absolute);

@@ -8,7 +8,7 @@ use evermint_core::id::Position;
 use evermint_core::time::{MonoMs, UnixMs};
 use evermint_proto::v1;
 
-use crate::bundle::content::BundleContent;
+use crate::bundle::content::{BundleContent, Enforcement};
 use crate::bundle::server_clock::ServerClock;
 
 /// A bundle, or a heartbeat about the bundle that the client already has.
@@ -145,23 +145,21 @@ impl NewestBundle {
 
 impl ReceivedUpdate {
     /// `None` if the response contains no bundle.
-    pub(crate) fn answer(answer: v1::GetBundleResponse, enforces_rules: bool) -> Option<Self> {
+    pub(crate) fn answer(answer: v1::GetBundleResponse, enforcement: Enforcement) -> Option<Self> {
         let bundle = answer.bundle?;
         Some(Self {
             generation: Position(bundle.generation),
-            content: Some(BundleContent::new(bundle, enforces_rules)),
+            content: Some(BundleContent::new(bundle, enforcement)),
             server_time: UnixMs(answer.server_time_ms),
             staleness: Duration::from_millis(answer.staleness_ms),
         })
     }
 
-    pub(crate) fn message(message: v1::WatchBundleResponse, enforces_rules: bool) -> Self {
+    pub(crate) fn message(message: v1::WatchBundleResponse, enforcement: Enforcement) -> Self {
         let of_bundle = message.bundle.as_ref().map(|b| b.generation);
         Self {
             generation: Position(of_bundle.unwrap_or(message.generation)),
-            content: message
-                .bundle
-                .map(|b| BundleContent::new(b, enforces_rules)),
+            content: message.bundle.map(|b| BundleContent::new(b, enforcement)),
             server_time: UnixMs(message.server_time_ms),
             staleness: Duration::from_millis(message.staleness_ms),
         }

@@ -1,9 +1,11 @@
 //! The content of a bundle: messages of the cluster, whose secrets, places and endpoints are parsed.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use evermint_core::credential::Verdict;
 use evermint_core::environment::Variable;
+use evermint_core::hosts::{HostPattern, NO_HOST};
 use evermint_core::id::Generation;
 use evermint_core::profile::Auth;
 use evermint_core::profile::binding::Binding;
@@ -16,6 +18,14 @@ use evermint_proto::v1::auth::Place;
 use crate::bundle::login_required::LoginRequired;
 use crate::placeholder::{Placeholders, SecretVariable};
 
+/// What a reader enforces, which decides the tokens that it may use. Each variant includes the previous one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Enforcement {
+    Nothing,
+    Rules,
+    Destinations,
+}
+
 /// A bundle without its generation: exactly what the revision identifies.
 #[derive(Debug, Default)]
 pub(crate) struct BundleContent {
@@ -24,6 +34,8 @@ pub(crate) struct BundleContent {
     pub(crate) routes: Vec<RouteContent>,
     pub(crate) credentials: Vec<CredentialContent>,
     pub(crate) logins: Vec<LoginRequired>,
+    /// `None` if the sandbox has no list.
+    pub(crate) allowed_hosts: Option<Arc<[HostPattern]>>,
     /// By the name of the provider.
     pub(crate) refusals: BTreeMap<String, Vec<RefusalRule>>,
 }
@@ -72,8 +84,11 @@ pub struct Unavailable {
 }
 
 impl BundleContent {
-    pub(crate) fn new(mut bundle: v1::Bundle, enforces_rules: bool) -> Self {
-        if enforces_rules {
+    pub(crate) fn new(mut bundle: v1::Bundle, enforcement: Enforcement) -> Self {
+        if enforcement == Enforcement::Destinations {
+            accept_confined(&mut bundle);
+        }
+        if enforcement >= Enforcement::Rules {
             accept_restricted(&mut bundle);
         }
         bundle.into()
@@ -120,6 +135,23 @@ impl BundleContent {
     }
 }
 
+/// Treats the tokens for readers that enforce destinations like those for readers that enforce rules.
+fn accept_confined(bundle: &mut v1::Bundle) {
+    let routes = bundle
+        .routes
+        .iter_mut()
+        .map(|r| (&mut r.confined_token, &mut r.restricted_token));
+    let credentials = bundle
+        .credentials
+        .iter_mut()
+        .map(|c| (&mut c.confined_token, &mut c.restricted_token));
+    for (confined, restricted) in routes.chain(credentials) {
+        if confined.is_some() {
+            *restricted = confined.take();
+        }
+    }
+}
+
 /// Makes the tokens usable that are only for readers which enforce their rules.
 fn accept_restricted(bundle: &mut v1::Bundle) {
     let routes = bundle.routes.iter_mut();
@@ -143,7 +175,16 @@ impl From<v1::Bundle> for BundleContent {
             let refusals = rules.refusals.iter().filter_map(refusal);
             (rules.provider.clone(), refusals.collect())
         });
+
+        // An entry that this version cannot read allows nothing.
+        let hosts = bundle
+            .allowed_hosts
+            .iter()
+            .filter(|host| *host != NO_HOST)
+            .filter_map(|host| host.parse().ok());
+
         Self {
+            allowed_hosts: (!bundle.allowed_hosts.is_empty()).then(|| hosts.collect()),
             refusals: refusals.collect(),
             bundle,
             routes: routes.into_iter().map(Into::into).collect(),
@@ -156,6 +197,7 @@ impl From<v1::Bundle> for BundleContent {
 impl From<v1::ResolvedRoute> for RouteContent {
     fn from(mut route: v1::ResolvedRoute) -> Self {
         route.restricted_token = None;
+        route.confined_token = None;
         Self {
             auth: auth(route.auth.take()),
             slot: slot(route.token.take(), route.unavailable.take()),

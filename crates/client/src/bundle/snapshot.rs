@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use evermint_clock::SystemClock;
 use evermint_core::environment::Variable;
+use evermint_core::hosts::HostPattern;
 use evermint_core::id::{Generation, Position};
 use evermint_core::port::Clock;
 use evermint_core::profile::Auth;
@@ -14,15 +15,15 @@ use evermint_core::profile::binding::Binding;
 use evermint_core::profile::refusal::RefusalRule;
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
-use evermint_proto::v1::{AccessPolicy, PlainVariable, Problem};
+use evermint_proto::v1::{AccessPolicy, CredentialHeader, PlainVariable, Problem};
 
 use crate::bundle::cache::CachedBundle;
 use crate::bundle::content::{
-    BundleContent, CredentialContent, RouteContent, TokenSlot, Unavailable,
+    BundleContent, CredentialContent, Enforcement, RouteContent, TokenSlot, Unavailable,
 };
 use crate::bundle::login_required::LoginRequired;
 use crate::bundle::server_clock::ServerClock;
-use crate::placeholder::{Placeholders, ResolveError, Resolver, fits};
+use crate::placeholder::{Placeholders, ResolveError, Resolver, fits, host_matches};
 
 /// One immutable bundle. Each access to a value checks whether it may be used at that time.
 ///
@@ -37,6 +38,8 @@ pub struct Snapshot {
     max_staleness: Duration,
     /// Why the cluster has taken the bundle away.
     pub(crate) end: Option<String>,
+    /// `None` if the sandbox has no list. It outlasts the bundle.
+    pub(crate) allowed_hosts: Option<Arc<[HostPattern]>>,
 }
 
 /// Why a value may not be used now. The caller must not use an old copy.
@@ -61,6 +64,9 @@ impl Snapshot {
         max_staleness: Duration,
     ) -> Self {
         Self {
+            allowed_hosts: held
+                .as_ref()
+                .and_then(|held| held.content.allowed_hosts.clone()),
             held,
             placeholders,
             clock,
@@ -78,9 +84,18 @@ impl Snapshot {
         })
     }
 
+    /// Like [`of_route`](Self::of_route), with the credentials for the route's headers.
+    pub fn of_resolved(resolved: evermint_proto::v1::ResolveRouteResponse) -> Self {
+        Self::of_content(BundleContent {
+            routes: Vec::from_iter(resolved.route.map(Into::into)),
+            credentials: resolved.credentials.into_iter().map(Into::into).collect(),
+            ..BundleContent::default()
+        })
+    }
+
     /// The placeholders and settings of a bundle, as `Bundles/GetBundle` returns it. None of its tokens is usable.
     pub fn without_tokens(bundle: evermint_proto::v1::Bundle) -> Self {
-        let mut content = BundleContent::new(bundle, true);
+        let mut content = BundleContent::new(bundle, Enforcement::Destinations);
         content.bundle.expires_at_ms = Some(0);
         Self::of_content(content)
     }
@@ -110,6 +125,23 @@ impl Snapshot {
     /// The sandbox's name; empty without a bundle, and from replicas before release 0.1.3.
     pub fn sandbox_name(&self) -> &str {
         self.content().map_or("", |c| &c.bundle.sandbox_name)
+    }
+
+    /// Whether the sandbox's list of allowed hosts, if it has one, contains this endpoint. `host` is in lower case. The list
+    /// does not apply to the endpoints of credentials and routes.
+    pub fn allows_host(&self, host: &str, port: u16) -> bool {
+        let matches = |allowed: &HostPattern| {
+            allowed.port.is_none_or(|only| only == port) && host_matches(&allowed.host, host)
+        };
+        self.allowed_hosts
+            .as_ref()
+            .is_none_or(|list| list.iter().any(matches))
+    }
+
+    /// The key for [`AgentConnection::report_calls`](crate::AgentConnection::report_calls). Empty without a bundle, and from
+    /// replicas before release 0.1.4.
+    pub fn report_key(&self) -> &str {
+        self.content().map_or("", |c| &c.bundle.report_key)
     }
 
     /// The time until the sandbox ends; `None` if it has no end. The end needs no contact with the cluster.
@@ -351,6 +383,26 @@ impl<'a> Route<'a> {
     /// Replaces [`base_url`](Self::base_url) for a call that is not found there.
     pub fn fallback_base_url(self) -> Option<&'a str> {
         Some(self.content.route.fallback_base_url.as_str()).filter(|url| !url.is_empty())
+    }
+
+    /// Whether the path of a call follows the base URL directly, without a version such as `/v1` in between.
+    pub fn base_url_is_exact(self) -> bool {
+        self.content.route.base_url_is_exact
+    }
+
+    /// Parameters for the query of every call; may be empty.
+    pub fn query(self) -> &'a str {
+        &self.content.route.query
+    }
+
+    /// Headers for every call whose values are among the route's [`credentials`](Self::credentials).
+    pub fn credential_headers(self) -> &'a [CredentialHeader] {
+        &self.content.route.credential_headers
+    }
+
+    /// For plain HTTP to another machine, the only networks to which calls may go, in CIDR notation.
+    pub fn plain_http_networks(self) -> Option<&'a [String]> {
+        Some(&self.content.route.plain_http.as_ref()?.networks)
     }
 
     /// The APIs of the upstream, such as `openai_chat_completions`; empty if unknown.

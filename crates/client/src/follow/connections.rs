@@ -165,7 +165,7 @@ pub(crate) async fn authenticated<T>(
     Ok(request)
 }
 
-fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFailure> {
+pub(crate) fn header(prefix: &str, secret: &Secret) -> Result<MetadataValue<Ascii>, CallFailure> {
     let mut header: MetadataValue<_> =
         format!("{prefix}{}", secret.expose_str().unwrap_or_default())
             .parse()

@@ -11,13 +11,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Streaming};
 
 use crate::bundle::cache::{Arrival, CacheChange, NewestBundle, ReceivedUpdate, RejectedUpdate};
+use crate::bundle::content::Enforcement;
 use crate::bundle::snapshot::Snapshot;
 use crate::follow::connections;
 use crate::follow::connections::Connections;
 use crate::follow::endpoints::{EndpointAddress, Endpoints, Selection};
 use crate::follow::failure::{CallFailure, CallFailureKind};
+use crate::follow::lookup::Addresses;
 use crate::follow::report::ActiveEndpoint;
-use crate::follow::resolve::Addresses;
 use crate::follow::scheduler::{Scheduler, SchedulerStep};
 use crate::login::sandbox_token::CurrentToken;
 use crate::names;
@@ -28,7 +29,7 @@ use crate::state::{ClientState, ReaderNotifications};
 pub(crate) struct Driver {
     pub(crate) sandbox: String,
     pub(crate) workspace: String,
-    pub(crate) enforces_rules: bool,
+    pub(crate) enforcement: Enforcement,
     /// The token, if it is replaced after its expiry, which then ends nothing.
     pub(crate) replaceable: Option<Arc<CurrentToken>>,
     pub(crate) max_staleness: Duration,
@@ -114,7 +115,7 @@ impl Driver {
             ..v1::GetBundleRequest::default()
         };
         let (sent, answer) = self.connections.call(target, request).await?;
-        let update = ReceivedUpdate::answer(answer, self.enforces_rules);
+        let update = ReceivedUpdate::answer(answer, self.enforcement);
         let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
         self.update(target, update, Some(sent))
     }
@@ -150,7 +151,7 @@ impl Driver {
         let began = Instant::now();
         let failure = match begun {
             Ok((sent, first, stream)) => {
-                let update = ReceivedUpdate::message(first, self.enforces_rules);
+                let update = ReceivedUpdate::message(first, self.enforcement);
                 match self.update(target, update, Some(sent)) {
                     Ok(()) => match self.follow(target, stream).await {
                         Some(failure) => failure,
@@ -218,7 +219,7 @@ impl Driver {
                 Err(failure) => return Some(failure),
             };
             arrival = Instant::now();
-            let update = ReceivedUpdate::message(message, self.enforces_rules);
+            let update = ReceivedUpdate::message(message, self.enforcement);
             if let Err(failure) = self.update(target, update, None) {
                 return Some(failure);
             }
@@ -289,6 +290,12 @@ impl Driver {
             self.max_staleness,
         );
         snapshot.end = end.map(str::to_owned);
+        if !snapshot.is_ready() {
+            // A sandbox must not reach more hosts after its deletion than before.
+            snapshot
+                .allowed_hosts
+                .clone_from(&self.state.snapshot().allowed_hosts);
+        }
         if change == CacheChange::Changed {
             tracing::info!(
                 { names::GENERATION } = snapshot.generation().map(|g| g.0),

@@ -17,6 +17,18 @@ pub struct AgentLogin {
     pub proof: Option<TokenFile>,
 }
 
+impl AgentLogin {
+    /// The headers that authenticate the agent. The file is read each time, so that its secret can be rotated.
+    pub(crate) async fn metadata(&self) -> Result<Vec<(&'static str, Secret)>, BoxError> {
+        let id = self.client_id.as_deref();
+        let mut metadata = Vec::from_iter(id.map(|id| ("evermint-agent-id", Secret::from(id))));
+        if let Some(file) = &self.proof {
+            metadata.push(("evermint-agent-proof", file.token().await?));
+        }
+        Ok(metadata)
+    }
+}
+
 /// The secret of a sandbox, together with the login of the agent to which a program has shown it.
 pub(crate) struct ShownSecret {
     pub(crate) secret: Secret,
@@ -30,11 +42,6 @@ impl TokenSource for ShownSecret {
     }
 
     async fn metadata(&self) -> Result<Vec<(&'static str, Secret)>, BoxError> {
-        let id = self.agent.client_id.as_deref();
-        let mut metadata = Vec::from_iter(id.map(|id| ("evermint-agent-id", Secret::from(id))));
-        if let Some(file) = &self.agent.proof {
-            metadata.push(("evermint-agent-proof", file.token().await?));
-        }
-        Ok(metadata)
+        self.agent.metadata().await
     }
 }

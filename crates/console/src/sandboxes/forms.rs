@@ -47,6 +47,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         identity: identity::read(&typed)?,
         ttl_ms: typed.millis("ttl_ms")?,
         user: typed.text("user"),
+        allowed_hosts: Vec::new(),
     };
     visit.call(request).await?;
     let note = format!("Created sandbox {name}.");

@@ -31,6 +31,7 @@ impl Tx<'_> {
             model: command.model.clone(),
             timeout_secs: command.timeout_secs,
             limit_models: command.limit_models,
+            upstream: command.upstream.clone(),
             version,
             set: self
                 .state

@@ -39,6 +39,7 @@ impl Tx<'_> {
             renewals: Vec::new(),
             identity: command.identity.clone(),
             user: command.user.clone(),
+            allowed_hosts: command.allowed_hosts.clone(),
             revoked_at: None,
             attachments: BTreeMap::new(),
             expires_at: command

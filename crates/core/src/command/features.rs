@@ -94,9 +94,16 @@ impl Command {
                     requires_workspace(c.identity.as_ref()),
                 ),
                 (Feature::Attachments, c.ttl_ms.is_some()),
+                (Feature::AllowedHosts, !c.allowed_hosts.is_empty()),
                 (Feature::Connectors, c.user.is_some()),
             ]),
-            Self::SetRoute(c) => highest(&[(Feature::Attachments, c.limit_models)]),
+            Self::SetRoute(c) => highest(&[
+                (Feature::Attachments, c.limit_models),
+                (
+                    Feature::ModelGateways,
+                    !crate::encoding::is_default(&c.upstream),
+                ),
+            ]),
             Self::ImportProfiles(c) => c.profiles.iter().map(of_profile).fold(FIRST, u32::max),
             Self::UpdateProfile(c) => of_profile(&c.profile),
             #[cfg(feature = "next-version")]

@@ -14,6 +14,7 @@ use crate::connector::{Connector, UserId};
 use crate::credential::{Early, Reason, RefreshConfig};
 use crate::encoding;
 use crate::granted::Granted;
+use crate::hosts::HostPattern;
 use crate::id::{
     Attempt, AuthorizationEpoch, ClientId, CredentialId, CredentialKey, Generation, InstallationId,
     Name, Position, ProfileId, ProviderId, ProviderType, ReplicaId, SandboxId, SessionId,
@@ -29,6 +30,7 @@ use crate::secret::{DataKeyId, Sealed, WrappedKey};
 use crate::settings::Settings;
 use crate::spent::Fingerprint;
 use crate::time::UnixMs;
+use crate::upstream::RouteUpstream;
 
 /// The first command of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,6 +253,9 @@ pub struct SetRoute {
     pub timeout_secs: u64,
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub limit_models: bool,
+    /// The route's own URL and headers.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub upstream: RouteUpstream,
 }
 
 /// Changes nothing if the route does not exist.
@@ -275,6 +280,9 @@ pub struct CreateSandbox {
     /// The user whose tokens it gets from connectors.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
+    /// The only hosts without a credential that it may reach through an agent; empty if there is no limit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_hosts: Vec<HostPattern>,
 }
 
 /// Changes nothing if the sandbox does not exist.

@@ -7,10 +7,12 @@ use serde::{Deserialize, Serialize};
 use crate::attachment::Attachment;
 use crate::client::IdentityRule;
 use crate::connector::{Connection, Connector, UserId};
+use crate::hosts::HostPattern;
 use crate::id::{CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace};
 pub use crate::labels::Labels;
 use crate::renewal::ChainEnd;
 use crate::time::UnixMs;
+use crate::upstream::RouteUpstream;
 
 /// Limits of providers in bytes and entries.
 pub mod limit {
@@ -83,6 +85,9 @@ pub struct Route {
     /// Whether sandboxes can use the provider only for the models of its routes.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub limit_models: bool,
+    /// The route's own URL and headers.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub upstream: RouteUpstream,
     /// Starts at 1 and increases with every change.
     pub version: u64,
     /// The log position of the newest change.
@@ -132,6 +137,9 @@ pub struct Sandbox {
     /// The user whose tokens it gets from connectors; never changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
+    /// The only hosts without a credential that it may reach through an agent; empty if there is no limit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed_hosts: Vec<HostPattern>,
     /// The set of files for which `evermint apply` created it; empty if it did not.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub set: String,

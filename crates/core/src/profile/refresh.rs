@@ -12,6 +12,7 @@ use crate::secret::Secret;
 use crate::strategy::{ReplayPolicy, Strategy};
 use crate::time::UnixMs;
 use crate::timing::RefreshTiming;
+use crate::upstream::UpstreamUrl;
 
 /// The configuration that an operator requests. Empty and `None` stand for the profile's value.
 #[derive(Clone, Debug, Default)]
@@ -364,7 +365,16 @@ impl Profile {
             }
             for name in &given {
                 let value = settings[*name].as_str();
-                if let Err(problem) = key.format.check(value)
+                let mut checked = key.format.check(value);
+
+                // The URL of a model API can also have a query, or use plain HTTP where the replica allows it.
+                if checked.is_err() && key.format == Format::Url && self.is_base_url(name) {
+                    checked = value
+                        .parse::<UpstreamUrl>()
+                        .map(drop)
+                        .map_err(str::to_owned);
+                }
+                if let Err(problem) = checked
                     && !value.is_empty()
                 {
                     errors.push(FieldError::new(*name, problem));

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::pasted_url::{PastedUrl, deployment, has_version};
 use super::template::{self, TemplateError};
 use super::{Api, Auth, Format, Profile, matches};
 use crate::id::CredentialKey;
 use crate::provider::Provider;
+use crate::upstream::{HeaderValue, UpstreamUrl};
 
 /// The upstream of a route, without the credential.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,6 +30,33 @@ pub struct Upstream {
     pub model_in_path: bool,
     /// The path after the base URL, and after the model if the path contains it.
     pub request_path: Option<String>,
+    /// Added to the query of each call.
+    pub query: String,
+    /// Whether the path of a call follows the base URL directly, although that has no version.
+    pub base_url_is_exact: bool,
+    /// Whether calls cross a network unencrypted.
+    pub is_plain_http: bool,
+    /// Headers whose values are a prefix and another credential of the provider.
+    pub credential_headers: BTreeMap<String, (String, CredentialKey)>,
+}
+
+impl Upstream {
+    pub(super) fn add_header(&mut self, name: &str, value: HeaderValue) {
+        if let Some(key) = value.credential {
+            self.credential_headers
+                .insert(name.to_ascii_lowercase(), (value.text, key));
+        } else {
+            self.headers.insert(name.to_owned(), value.text);
+        }
+    }
+
+    fn at(base_url: String, fallback: Option<String>) -> Self {
+        Self {
+            base_url,
+            fallback_base_url: fallback.unwrap_or_default(),
+            ..Self::default()
+        }
+    }
 }
 
 /// The reason why a route has no upstream. Contains no value.
@@ -68,27 +97,31 @@ impl Profile {
         let api = apis
             .find(|api| self.is_for(api, config, model))
             .ok_or(NoUpstream::NoApi)?;
-        let (base_url, as_given) = self.base_url(api, config)?;
+        let mut address = self.address(api, config, model)?;
+
         let twin = apis.find(|other| {
             (&other.models, &other.when, &other.protocols)
                 == (&api.models, &api.when, &api.protocols)
         });
-        let of_twin = || Some(self.base_url(twin?, config).ok()?.0);
-        let fallback = as_given.or_else(of_twin).filter(|url| *url != base_url);
-        // The operator may have selected another key, which the profile does not contain.
-        let credential = key
-            .and_then(|key| self.credential_for(key))
-            .or_else(|| self.credentials.first());
+        if address.fallback_base_url.is_empty()
+            && let Some(twin) = twin
+            && let Ok(other) = self.address(twin, config, model)
+            && other.is_plain_http == address.is_plain_http
+        {
+            address.fallback_base_url = other.base_url;
+        }
+        if address.fallback_base_url == address.base_url {
+            address.fallback_base_url.clear();
+        }
+        self.add_headers(&mut address, api, config);
+
         let auth = match &api.auth {
-            Auth::Unspecified => credential.map(|c| c.auth.clone()).unwrap_or_default(),
+            Auth::Unspecified => self.auth_of_calls(key),
             said => said.clone(),
         };
         Ok(Upstream {
-            base_url,
-            fallback_base_url: fallback.unwrap_or_default(),
             protocols: api.protocols.clone(),
             auth,
-            headers: self.headers(api, config),
             passthrough_headers: api.passthrough_headers.clone(),
             model: match model {
                 "" => api.default_model.clone(),
@@ -96,7 +129,16 @@ impl Profile {
             },
             model_in_path: api.model_in_path,
             request_path: api.request_path.clone(),
+            ..address
         })
+    }
+
+    /// The place of a credential in calls. A key that the operator has chosen counts as the profile's first credential.
+    pub(super) fn auth_of_calls(&self, key: Option<&CredentialKey>) -> Auth {
+        let credential = key
+            .and_then(|key| self.credential_for(key))
+            .or_else(|| self.credentials.first());
+        credential.map(|c| c.auth.clone()).unwrap_or_default()
     }
 
     /// The default credential of a route: the provider's first one, in the order of the profile. Keys that only
@@ -154,18 +196,73 @@ impl Profile {
         })
     }
 
-    /// The headers of an API. A value `{SETTING}` stands for that setting; without it, the header is left out.
-    fn headers(&self, api: &Api, config: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let filled = |(name, value): (&String, &String)| {
+    /// Adds the headers of an API. In a value, `{NAME}` stands for a setting or a credential of the profile. The header of a
+    /// setting that has no value is left out.
+    fn add_headers(&self, upstream: &mut Upstream, api: &Api, config: &BTreeMap<String, String>) {
+        for (name, value) in &api.headers {
             let setting = value.strip_prefix('{').and_then(|v| v.strip_suffix('}'));
-            let mut keys = self.config.iter();
-            let value = match keys.find(|key| Some(key.name.as_str()) == setting) {
-                Some(key) => key.value(config)?,
-                None => value,
+            let setting = self
+                .config
+                .iter()
+                .find(|key| Some(key.name.as_str()) == setting);
+            let template = HeaderValue::of_template(value);
+
+            if let Some(setting) = setting {
+                upstream.headers.extend(
+                    setting
+                        .value(config)
+                        .map(|value| (name.clone(), value.to_owned())),
+                );
+            } else if template
+                .credential
+                .iter()
+                .any(|key| self.credential_for(key).is_some())
+            {
+                upstream.add_header(name, template);
+            } else {
+                upstream.headers.insert(name.clone(), value.clone());
+            }
+        }
+    }
+
+    /// The address of an API at the URL of a setting, which may be that of a call.
+    fn at_setting(
+        &self,
+        api: &Api,
+        config: &BTreeMap<String, String>,
+        model: &str,
+        url: &UpstreamUrl,
+    ) -> Result<Upstream, NoUpstream> {
+        let pasted = PastedUrl::of(url);
+        let has_own_path = api.model_in_path || api.request_path.is_some();
+
+        let mut address = if has_own_path || pasted.family.is_none() {
+            let (base_url, fallback) =
+                self.at_given_url(api, config, &format!("{}{}", url.origin, url.path))?;
+            Upstream {
+                query: url.query.clone(),
+                ..Upstream::at(base_url, fallback)
+            }
+        } else {
+            // All routes of the provider share this URL, and on Azure the model of each is the name of its deployment.
+            let at = match deployment(&pasted.base) {
+                Some((root, _)) if root.ends_with("/openai") && template::is_segment(model) => {
+                    Upstream::at(
+                        format!("{root}/deployments/{model}"),
+                        Some(pasted.base.clone()),
+                    )
+                }
+                _ => Upstream::at(pasted.base.clone(), None),
             };
-            Some((name.clone(), value.to_owned()))
+            Upstream {
+                base_url_is_exact: !has_version(path_of(&pasted.base)),
+                query: pasted.query,
+                ..at
+            }
         };
-        api.headers.iter().filter_map(filled).collect()
+
+        address.is_plain_http = url.is_plain_http();
+        Ok(address)
     }
 
     /// The base URL of an API at the URL of a setting. A host alone, as the vendors' SDKs take it, gets the API's path.
@@ -233,23 +330,30 @@ impl Profile {
         })
     }
 
-    /// The base URL of an API. The second result is the URL of a setting as it was given, if a path was added to it.
-    fn base_url(
+    /// The URLs and the query of an API.
+    fn address(
         &self,
         api: &Api,
         config: &BTreeMap<String, String>,
-    ) -> Result<(String, Option<String>), NoUpstream> {
+        model: &str,
+    ) -> Result<Upstream, NoUpstream> {
         for name in &api.base_url_from {
             let given = match self.config_value(config, name) {
                 Some((value, _)) => value,
                 None => config.get(name).map_or("", String::as_str),
             };
             if !given.trim().is_empty() {
+                if let Ok(url) = given.parse() {
+                    return self.at_setting(api, config, model, &url);
+                }
+
+                // `Format::Url` accepts some unusual URLs that the parser does not, and they may be stored.
                 Format::Url
                     .check(given)
                     .map_err(|_| NoUpstream::BadBaseUrl(name.clone()))?;
                 let given = given.trim_end_matches('/');
-                return self.at_given_url(api, config, given);
+                let (base_url, fallback) = self.at_given_url(api, config, given)?;
+                return Ok(Upstream::at(base_url, fallback));
             }
         }
         if api.base_url.is_empty() {
@@ -260,12 +364,12 @@ impl Profile {
             });
         }
         let url = template::fill(&api.base_url, |name| self.config_value(config, name))?;
-        Ok((url.trim_end_matches('/').to_owned(), None))
+        Ok(Upstream::at(url.trim_end_matches('/').to_owned(), None))
     }
 }
 
 /// The path of a URL, without a slash at the end.
-fn path_of(url: &str) -> &str {
+pub(super) fn path_of(url: &str) -> &str {
     let rest = url.split_once("://").map_or("", |(_, rest)| rest);
     let path = rest.find('/').map_or("", |at| &rest[at..]);
     path.trim_end_matches('/')

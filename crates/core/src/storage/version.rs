@@ -28,6 +28,10 @@ pub const LEVEL_5: u32 = 5;
 /// Code asks for a feature with [`State::has`](crate::state::State::has), and compares no levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
+    /// The allowed hosts of a sandbox.
+    AllowedHosts,
+    /// A route's own URL and headers, and base URLs with a query or plain HTTP.
+    ModelGateways,
     /// `evermint apply`, its sets, and changes of clients.
     Apply,
     /// Rules, narrowings and lifetimes of sandboxes and their attachments.
@@ -125,7 +129,7 @@ impl Feature {
             | Self::SparedGrants
             | Self::Plans
             | Self::TaskRecords => LEVEL_4,
-            Self::Failover | Self::Lineage => LEVEL_5,
+            Self::Failover | Self::Lineage | Self::AllowedHosts | Self::ModelGateways => LEVEL_5,
         }
     }
 }

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod cause;
 pub mod field;
+pub mod hosts;
 pub mod id;
 pub(crate) mod intern;
 pub mod labels;
@@ -13,4 +14,5 @@ pub mod small_map;
 pub mod strategy;
 pub mod time;
 pub mod timing;
+pub mod upstream;
 pub mod variable;

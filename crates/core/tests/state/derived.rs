@@ -25,6 +25,7 @@ fn create(n: u128, ttl_ms: Option<u64>) -> Command {
         identity: None,
         ttl_ms,
         user: None,
+        allowed_hosts: Vec::new(),
     })
 }
 

@@ -51,6 +51,7 @@ fn sandbox(id: SandboxId, providers: &[u128]) -> Command {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     })
 }
 

@@ -38,6 +38,7 @@ fn world() -> World {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     }));
     world.done(Command::ImportProfiles(ImportProfiles {
         scope: Scope::Platform,

@@ -305,6 +305,7 @@ fn full() -> World {
             model: "m".to_owned(),
             timeout_secs: 1,
             limit_models: false,
+            upstream: Default::default(),
         }));
     }
     w.done(Command::DeleteRoute(DeleteRoute {
@@ -319,6 +320,7 @@ fn full() -> World {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     }));
     w.done(Command::AddSigningKey(AddSigningKey {
         id: SigningKeyId(1),

@@ -56,6 +56,7 @@ fn create_sandbox(id: u128, providers: &[u128]) -> Command {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     })
 }
 
@@ -68,6 +69,7 @@ fn set_route(provider: u128) -> Command {
         model: "m".to_owned(),
         timeout_secs: 0,
         limit_models: false,
+        upstream: Default::default(),
     })
 }
 

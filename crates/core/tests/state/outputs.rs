@@ -182,6 +182,7 @@ fn an_output_takes_no_name_that_is_given_already() {
             identity: None,
             ttl_ms: None,
             user: None,
+            allowed_hosts: Vec::new(),
         })
     };
     let taken = |by: &str| {

@@ -126,6 +126,7 @@ fn bundles_grow_newer_with_the_profile_that_counts() {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     }));
     let generation = |w: &World| bundle::inputs(&w.state, SandboxId(1)).unwrap().generation;
     let mut check = |command: Command, grows: bool| {

@@ -267,6 +267,7 @@ fn command(world: &World, step: &Step) -> Option<Command> {
             identity: None,
             ttl_ms: None,
             user: None,
+            allowed_hosts: Vec::new(),
         }),
         Step::Attach(s, p) => Command::AttachProvider(AttachProvider {
             sandbox: SandboxId(u128::from(*s)),
@@ -286,6 +287,7 @@ fn command(world: &World, step: &Step) -> Option<Command> {
             model: "m".to_owned(),
             timeout_secs: 1,
             limit_models: false,
+            upstream: Default::default(),
         }),
         Step::DeleteRoute => Command::DeleteRoute(DeleteRoute {
             workspace,

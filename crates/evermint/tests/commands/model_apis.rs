@@ -297,7 +297,10 @@ fn vertex(call: &Call) -> Option<Answer> {
 fn claude(call: &Call, model: &str, action: &str) -> Option<Answer> {
     let (body, bad) = (&call.body, |text: String| Some(error(400, text)));
     if (model, action) == ("count-tokens", "rawPredict") {
-        let is_known = CLAUDE.iter().any(|(name, _)| body["model"] == *name);
+        // This endpoint refuses the version of a model.
+        let is_known = CLAUDE
+            .iter()
+            .any(|(name, _)| body["model"].as_str() == name.split('@').next());
         return is_known.then(|| (200, json!({"input_tokens": 1})));
     }
     let (_, most) = CLAUDE.into_iter().find(|(name, _)| *name == model)?;

@@ -11,6 +11,7 @@ use crate::auth::authenticate::{Authenticator, Credentials};
 use crate::auth::caller::Caller;
 use crate::auth::client::ClientLogin;
 use crate::auth::client_session::ClientSession;
+use crate::auth::identity::workload::Wanted;
 use crate::auth::sandbox_token::{self, SandboxClaims};
 use crate::error::{self, Error};
 use crate::reason::Reason;
@@ -65,6 +66,19 @@ impl Authenticator {
             ));
         }
         Ok(caller)
+    }
+
+    /// Identifies an agent that calls on its own behalf. Any other caller is identified as usual, and the policy refuses it.
+    pub(crate) async fn identify_agent(
+        &self,
+        connection: &Credentials,
+        headers: &HeaderMap,
+    ) -> Result<Caller, Error> {
+        if !headers.contains_key(CLIENT_ID) && !headers.contains_key(PROOF) {
+            return self.identify(connection, &Wanted::default()).await;
+        }
+        let agent = self.agent(connection, headers).await?;
+        Ok(agent.map_or(Caller::Anyone, Caller::Client))
     }
 
     fn verify_secret(

@@ -107,7 +107,14 @@ impl Caller {
                 let (state, now) = (view.state(), view.now());
                 claims.check(&state, now)?;
                 match claims.agent {
-                    Some((client, proof)) => proof.remaining(client, view)?,
+                    Some((client, proof)) => match proof.remaining(client, view) {
+                        // Only one secret of the agent was retired. A revocation would end the sandbox's access, whereas an
+                        // expiry makes the agent reconnect with its current secret.
+                        Err(TokenError::Revoked) if state.clients.contains_key(&client) => {
+                            Some(Duration::ZERO)
+                        }
+                        remaining => remaining?,
+                    },
                     None => Some(claims.remaining(&state, now)),
                 }
             }

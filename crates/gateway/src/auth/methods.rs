@@ -1,6 +1,6 @@
 //! The rows of the [`policy`](crate::auth::policy): one for each gRPC method.
 
-use crate::auth::policy::AllowedCallers::{Anyone, ClientOr, Operator, Sandbox, SandboxOr};
+use crate::auth::policy::AllowedCallers::{Agent, Anyone, ClientOr, Operator, Sandbox, SandboxOr};
 use crate::auth::policy::RoleScope::{
     Anywhere, Everywhere, Workspace, WorkspaceOrAll, WorkspaceOrPlatform,
 };
@@ -87,6 +87,7 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Sandboxes/AttachProvider", Operator(Editor), "sandbox:write", Workspace),
     row("/evermint.v1.Sandboxes/SetAttachment", Operator(Editor), "sandbox:write", Workspace),
     row("/evermint.v1.Sandboxes/DetachProvider", Operator(Editor), "sandbox:write", Workspace),
+    row("/evermint.v1.Sandboxes/IssueSandboxEnvironment", Operator(Editor), "sandbox:write", Workspace),
     row("/evermint.v1.Sandboxes/IssueSandboxSecret", Operator(Editor), "sandbox:write", Workspace),
 
     row("/evermint.v1.SandboxTokens/IssueSandboxToken", Operator(Editor), "sandbox:write", Workspace),
@@ -99,6 +100,7 @@ pub const METHODS: &[MethodPolicy] = &[
     row("/evermint.v1.Bundles/ReportToken", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
 
     row("/evermint.v1.Calls/ReportCalls", SandboxOr(Editor), "sandbox:write", RoleScope::Sandbox),
+    row("/evermint.v1.Calls/CheckIn", Agent, "", Anywhere),
     row("/evermint.v1.Calls/ListCalls", Operator(Reader), "sandbox:read", Workspace),
 
     // Each object also needs what its own methods need.
@@ -220,6 +222,7 @@ mod tests {
             let callers = match method.callers {
                 Anyone => "anyone".to_owned(),
                 Sandbox => "sandbox".to_owned(),
+                Agent => "shared agent".to_owned(),
                 Operator(role) => role.to_string(),
                 SandboxOr(role) => format!("sandbox, {role}"),
                 ClientOr(role) => format!("connector's client, {role}"),
@@ -227,6 +230,7 @@ mod tests {
             let place = match (method.callers, method.place) {
                 (Anyone, _) => "",
                 (Sandbox, _) => "itself",
+                (Agent, _) => "its workspace",
                 (_, Anywhere) => "any workspace",
                 (_, Everywhere) => "all workspaces",
                 (_, Workspace) => "the workspace",

@@ -20,6 +20,8 @@ pub enum AllowedCallers {
     Anyone,
     /// A sandbox, about itself.
     Sandbox,
+    /// A shared agent, with its own credentials.
+    Agent,
     /// An operator with this role.
     Operator(Role),
     /// A sandbox, about itself; or an operator with this role.
@@ -33,7 +35,7 @@ impl AllowedCallers {
     pub fn role(self) -> Option<Role> {
         match self {
             Self::Operator(role) | Self::SandboxOr(role) | Self::ClientOr(role) => Some(role),
-            Self::Anyone | Self::Sandbox => None,
+            Self::Anyone | Self::Sandbox | Self::Agent => None,
         }
     }
 }
@@ -106,6 +108,11 @@ pub(crate) fn check(method: &MethodPolicy, caller: &Caller) -> Result<(), Error>
         | (Caller::Sandbox(_), AllowedCallers::Sandbox | AllowedCallers::SandboxOr(_))
         | (Caller::Client(_) | Caller::Anyone, AllowedCallers::ClientOr(_))
         | (Caller::Anyone, AllowedCallers::Operator(_) | AllowedCallers::SandboxOr(_)) => Ok(()),
+        (Caller::Anyone, AllowedCallers::Agent) => Ok(()),
+        (Caller::Client(client), AllowedCallers::Agent) if client.config.agent => Ok(()),
+        (_, AllowedCallers::Agent) => {
+            Err(error::denied("only a shared agent may call this method"))
+        }
         (Caller::Client(_), _) => Err(client_denied()),
         (Caller::Sandbox(_), AllowedCallers::Operator(_) | AllowedCallers::ClientOr(_)) => {
             Err(error::denied("sandbox principals may not call this method"))

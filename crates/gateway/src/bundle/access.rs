@@ -11,7 +11,9 @@ use evermint_profiles::access::endpoint_rules;
 use evermint_proto::v1;
 
 /// The reason for readers that would ignore the rules.
-pub(crate) const RESTRICTED: &str = "the provider has rules, so only an `evermint agent` that enforces them gets its token; agents of release 0.1.1 do not";
+pub(crate) const RESTRICTED: &str = "the provider has rules, or the sandbox has allowed hosts, so only an `evermint agent` that enforces them gets its token; agents of release 0.1.1 do not";
+
+const LIMITS_HOSTS: &str = "the sandbox has a list of allowed hosts";
 
 /// Whether only a reader that enforces rules may use the tokens of a provider. Rules of profiles do not count: readers
 /// of release 0.1.1 use providers with such profiles.
@@ -24,7 +26,8 @@ pub(crate) fn is_restricted(state: &State, sandbox: SandboxId, provider: Provide
         .range((sandbox.workspace.clone(), Name::least())..);
     let mut routes = routes.take_while(|((workspace, _), _)| *workspace == sandbox.workspace);
     let attachment = sandbox.attachments.get(&provider);
-    attachment.is_some_and(|attachment| attachment.rules.restrict())
+    !sandbox.allowed_hosts.is_empty()
+        || attachment.is_some_and(|attachment| attachment.rules.restrict())
         || routes.any(|(_, route)| route.limit_models && route.provider == provider)
 }
 
@@ -80,6 +83,48 @@ pub(super) fn add(bundle: &mut v1::Bundle, inputs: &Inputs, catalog: &Catalog) {
                     cause: RESTRICTED.to_owned(),
                 });
             }
+        }
+    }
+}
+
+/// Withholds tokens from readers that would ignore the sandbox's allowed hosts, or the way to a route's gateway.
+pub(super) fn confine(bundle: &mut v1::Bundle, inputs: &Inputs) {
+    let hosts = inputs.sandbox.allowed_hosts.iter();
+    bundle.allowed_hosts = hosts.map(ToString::to_string).collect();
+    let limits_hosts = !bundle.allowed_hosts.is_empty();
+    let withheld = |cause: &str| {
+        Some(v1::Unavailable {
+            verdict: v1::Verdict::Unspecified.into(),
+            cause: format!("only `evermint agent` 0.1.4 or later gets this token, because {cause}"),
+        })
+    };
+
+    for route in &mut bundle.routes {
+        let uses_gateway = route.plain_http.is_some()
+            || route.base_url_is_exact
+            || !route.query.is_empty()
+            || !route.credential_headers.is_empty();
+        if (limits_hosts || uses_gateway)
+            && let Some(token) = route.token.take().or(route.restricted_token.take())
+        {
+            route.confined_token = Some(token);
+            route.unavailable = withheld(if limits_hosts {
+                LIMITS_HOSTS
+            } else {
+                "the route leads to a model gateway"
+            });
+        }
+    }
+
+    for credential in &mut bundle.credentials {
+        if limits_hosts
+            && let Some(token) = credential
+                .token
+                .take()
+                .or(credential.restricted_token.take())
+        {
+            credential.confined_token = Some(token);
+            credential.unavailable = withheld(LIMITS_HOSTS);
         }
     }
 }

@@ -9,14 +9,15 @@ use bytes::Bytes;
 use evermint_core::attachment::Attachment;
 use evermint_core::bundle::{Inputs, RouteInput};
 use evermint_core::credential::{Credential, Verdict};
-use evermint_core::environment::{self, Environment, Problem, environment};
+use evermint_core::environment::{Environment, Problem, environment};
 use evermint_core::id::{CredentialId, CredentialKey, Position};
+use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::route::{NoUpstream, Upstream};
 use evermint_core::time::UnixMs;
 use evermint_failpoint::{Bug, planted};
 use evermint_proto::v1;
-use evermint_seal::{Context, Keyring};
+use evermint_seal::{Context, Keyring, report_key};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 use zeroize::Zeroizing;
@@ -119,6 +120,7 @@ pub(crate) fn build(
     inputs: &Inputs,
     catalog: &Catalog,
     keyring: &Keyring,
+    http_networks: &[IpNetwork],
     now: UnixMs,
 ) -> EncodedBundle {
     let mut failures = Vec::new();
@@ -138,23 +140,37 @@ pub(crate) fn build(
 
     // For the revision, each value is replaced by the position of the command that set it. So the
     // revision changes with the value, and reveals nothing about it.
-    let public = assemble(inputs, catalog, &environment, now, |credential| {
-        let mut outcome = opened[&credential.id].clone();
-        let position = credential.value.as_ref().map(|v| v.position);
-        for value in outcome.iter_mut().flat_map(BTreeMap::values_mut) {
-            *value = position.unwrap_or_default().to_string();
-        }
-        outcome
-    });
+    let public = assemble(
+        inputs,
+        catalog,
+        &environment,
+        http_networks,
+        now,
+        |credential| {
+            let mut outcome = opened[&credential.id].clone();
+            let position = credential.value.as_ref().map(|v| v.position);
+            for value in outcome.iter_mut().flat_map(BTreeMap::values_mut) {
+                *value = position.unwrap_or_default().to_string();
+            }
+            outcome
+        },
+    );
     let revision = format!("{:016x}", xxh3_64(&public.encode_to_vec()));
     let environment_revision = environment_revision(public);
 
-    let mut bundle = assemble(inputs, catalog, &environment, now, |credential| {
-        opened[&credential.id].clone()
-    });
+    let mut bundle = assemble(
+        inputs,
+        catalog,
+        &environment,
+        http_networks,
+        now,
+        |credential| opened[&credential.id].clone(),
+    );
     bundle.generation = inputs.generation.0;
     bundle.revision.clone_from(&revision);
     bundle.environment_revision = environment_revision;
+    // Without a data key, no agent gets this bundle, because its secret cannot be checked.
+    bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
     let encoded = EncodedBundle {
         bytes: Bytes::from_owner(Zeroizing::new(bundle.encode_to_vec())),
         generation: inputs.generation,
@@ -172,11 +188,11 @@ fn wipe(bundle: v1::Bundle, opened: BTreeMap<CredentialId, Opened>) {
     let routes = bundle
         .routes
         .into_iter()
-        .filter_map(|r| r.token.or(r.restricted_token));
+        .filter_map(|r| r.token.or(r.restricted_token).or(r.confined_token));
     let credentials = bundle
         .credentials
         .into_iter()
-        .filter_map(|c| c.token.or(c.restricted_token));
+        .filter_map(|c| c.token.or(c.restricted_token).or(c.confined_token));
     let sent = routes.chain(credentials).map(|token| token.values);
     let sent = sent.flat_map(|values| values.into_values());
     let opened = opened.into_values().flatten();
@@ -223,6 +239,7 @@ fn assemble(
     inputs: &Inputs,
     catalog: &Catalog,
     environment: &Environment,
+    http_networks: &[IpNetwork],
     now: UnixMs,
     value: impl Fn(&Credential) -> Opened,
 ) -> v1::Bundle {
@@ -263,7 +280,7 @@ fn assemble(
         v1::ResolvedRoute {
             token,
             unavailable,
-            ..resolved(input, upstream)
+            ..resolved(input, upstream, http_networks)
         }
     });
     let routes = routes.collect();
@@ -314,11 +331,29 @@ fn assemble(
         ..Default::default()
     };
     access::add(&mut bundle, inputs, catalog);
+    access::confine(&mut bundle, inputs);
     bundle
 }
 
 /// A route with its upstream, without the token.
-pub(crate) fn resolved(input: &RouteInput, upstream: Upstream) -> v1::ResolvedRoute {
+pub(crate) fn resolved(
+    input: &RouteInput,
+    upstream: Upstream,
+    http_networks: &[IpNetwork],
+) -> v1::ResolvedRoute {
+    let credential_headers =
+        upstream
+            .credential_headers
+            .into_iter()
+            .map(|(name, (prefix, key))| v1::CredentialHeader {
+                name,
+                prefix,
+                credential_key: input.attachment.variable(&key).to_string(),
+            });
+    let plain_http = upstream.is_plain_http.then(|| v1::PlainHttp {
+        networks: http_networks.iter().map(ToString::to_string).collect(),
+    });
+
     let key = input.credential.as_ref().map(|c| &c.id.key);
     let key = key.map(|key| input.attachment.variable(key).to_string());
     v1::ResolvedRoute {
@@ -336,6 +371,10 @@ pub(crate) fn resolved(input: &RouteInput, upstream: Upstream) -> v1::ResolvedRo
         model_in_path: upstream.model_in_path,
         request_path_override: upstream.request_path,
         headers: upstream.headers,
+        query: upstream.query,
+        base_url_is_exact: upstream.base_url_is_exact,
+        credential_headers: credential_headers.collect(),
+        plain_http,
         passthrough_headers: upstream.passthrough_headers,
         ..v1::ResolvedRoute::default()
     }
@@ -346,16 +385,10 @@ pub(crate) fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream
     let provider = &input.provider;
     let profile = catalog.profile_for(&provider.kind, input.profile.as_deref());
     let key = input.credential.as_ref().map(|c| c.id.key.base());
-    match profile {
-        Some(profile) => profile.upstream(&provider.config, &input.route.model, key.as_ref()),
-        None => match environment::base_url(provider) {
-            Some(url) => Ok(Upstream {
-                base_url: url.to_owned(),
-                ..empty_upstream(input)
-            }),
-            None => Err(NoUpstream::NoBaseUrl("base_url".to_owned())),
-        },
-    }
+    let route = &input.route;
+    route
+        .upstream
+        .resolve(profile, provider, &route.model, key.as_ref())
 }
 
 /// An upstream without a base URL.
@@ -385,13 +418,19 @@ fn ends(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
     let of_routes = routes.map(|r| {
         (
             (&r.provider, &r.credential_key),
-            r.token.as_ref().or(r.restricted_token.as_ref()),
+            r.token
+                .as_ref()
+                .or(r.restricted_token.as_ref())
+                .or(r.confined_token.as_ref()),
         )
     });
     let of_providers = credentials.map(|c| {
         (
             (&c.provider, &c.key),
-            c.token.as_ref().or(c.restricted_token.as_ref()),
+            c.token
+                .as_ref()
+                .or(c.restricted_token.as_ref())
+                .or(c.confined_token.as_ref()),
         )
     });
     let ends: BTreeMap<_, _> = of_routes

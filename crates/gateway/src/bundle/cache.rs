@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use evermint_core::bundle::{self, Affected, Inputs};
 use evermint_core::id::{Position, SandboxId};
+use evermint_core::network::IpNetwork;
 use evermint_core::port::{StateView, Touched};
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::record::Key;
@@ -35,6 +36,8 @@ pub(crate) struct BundleCache {
     view: Arc<dyn StateView>,
     keyring: Arc<Keyring>,
     catalog: Arc<Catalog>,
+    /// The networks in which routes may use plain HTTP.
+    http_networks: Vec<IpNetwork>,
     entries: RwLock<BTreeMap<SandboxId, Arc<CacheEntry>>>,
     /// Locked after the others.
     index: Mutex<BundleIndex>,
@@ -109,11 +112,13 @@ impl BundleCache {
         view: Arc<dyn StateView>,
         keyring: Arc<Keyring>,
         catalog: Arc<Catalog>,
+        http_networks: Vec<IpNetwork>,
     ) -> Arc<Self> {
         let bundles = Self {
             view,
             keyring,
             catalog,
+            http_networks,
             entries: RwLock::default(),
             index: Mutex::default(),
             kept: Notify::new(),
@@ -271,7 +276,13 @@ impl BundleCache {
         }
         built.fingerprint = fingerprint;
         self.load_keys(&state);
-        let newer = Arc::new(build(&built.inputs, &self.catalog, &self.keyring, now));
+        let newer = Arc::new(build(
+            &built.inputs,
+            &self.catalog,
+            &self.keyring,
+            &self.http_networks,
+            now,
+        ));
         built.encoded = Some(Arc::clone(&newer));
         self.update_index(entry, &built);
         if (newer.generation, &newer.revision) != (encoded.generation, &encoded.revision) {
@@ -287,7 +298,13 @@ impl BundleCache {
         self.load_keys(&state);
         let now = self.view.now();
         let inputs = bundle::inputs(&state, id)?;
-        let encoded = Arc::new(build(&inputs, &self.catalog, &self.keyring, now));
+        let encoded = Arc::new(build(
+            &inputs,
+            &self.catalog,
+            &self.keyring,
+            &self.http_networks,
+            now,
+        ));
         encoded.log_failures();
         let built = BuiltBundle {
             checked: state.meta.position,

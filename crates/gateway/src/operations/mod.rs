@@ -106,6 +106,7 @@ impl Operations {
                 Arc::clone(&ports.view),
                 Arc::clone(&ports.keyring),
                 Arc::clone(&ports.catalog),
+                ports.http_networks.clone(),
             ),
             login: Default::default(),
             demands: Default::default(),

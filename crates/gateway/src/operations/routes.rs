@@ -6,17 +6,22 @@ use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
 use evermint_core::id::{CredentialKey, Name, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
-use evermint_core::provider::Route;
+use evermint_core::profile::route::NoUpstream;
+use evermint_core::profile::{Auth, Profile};
+use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
-use evermint_proto::v1;
+use evermint_core::upstream::RouteUpstream;
+use evermint_proto::{Method as _, v1};
 
 use super::page::{List, PageRequest};
 use super::reads::readable::TokenName;
 use super::{Operations, Written};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
-use crate::bundle::build;
+use crate::bundle::{build, encode};
 use crate::error::{self, Error};
+use crate::reason::Reason;
+use crate::validate::{RequestValidator, entry};
 
 /// A route to set.
 pub(crate) struct NewRoute {
@@ -28,6 +33,41 @@ pub(crate) struct NewRoute {
     /// Time limit of one call; 0 leaves it to the sandbox.
     pub(crate) timeout_secs: u64,
     pub(crate) limit_models: bool,
+    pub(crate) upstream: RouteUpstream,
+}
+
+impl NewRoute {
+    /// The credential that is stored with the route. `None` stands for the provider's first one.
+    fn choose_credential(
+        &self,
+        profile: Option<&Profile>,
+        provider: &Provider,
+    ) -> Result<Option<CredentialKey>, NoUpstream> {
+        if self.credential.is_some() {
+            return Ok(self.credential.clone());
+        }
+
+        // A credential that goes into a header of its own is the route's token only if there is no other.
+        let is_in_header = |key: &CredentialKey| {
+            self.upstream
+                .headers
+                .values()
+                .any(|value| value.credential.as_ref() == Some(key))
+        };
+        let mut candidates = provider.clone();
+        if !provider.credentials.iter().all(is_in_header) {
+            candidates.credentials.retain(|key| !is_in_header(key));
+        }
+
+        let preferred = profile
+            .map(|profile| profile.credential_of_calls(&candidates))
+            .transpose()?
+            .flatten();
+        let chosen = preferred.or(candidates.credentials.first());
+        Ok(chosen
+            .filter(|key| provider.credentials.first() != Some(key))
+            .cloned())
+    }
 }
 
 /// A route that was set.
@@ -48,23 +88,33 @@ impl Operations {
         let permit = call.require(Role::Editor, &workspace)?;
         let provider = self.find_source(&workspace, &new.provider).await?;
         let found = self.profile_of(&provider);
-        let (mut credential, mut problem) = (new.credential, None);
-        if let Some(profile) = found.as_ref().map(CatalogEntry::profile) {
-            if credential.is_none() {
-                match profile.credential_of_calls(&provider) {
-                    // The provider's first credential need not be named.
-                    Ok(key) => {
-                        let key = key.filter(|key| provider.credentials.first() != Some(key));
-                        credential = key.cloned();
-                    }
-                    Err(error) => problem = Some(error.to_string()),
-                }
-            }
-            let upstream = profile.upstream(&provider.config, &new.model, credential.as_ref());
-            if let Err(error) = upstream {
-                problem = Some(error.to_string());
-            }
+        let profile = found.as_ref().map(CatalogEntry::profile);
+
+        // Whoever chooses the URL can receive the provider's token there.
+        if new.upstream.url.is_some()
+            && !call
+                .caller
+                .may(v1::ResolveRouteRequest::PATH, Some(&workspace))
+        {
+            return Err(error::new(
+                Reason::ScopeMissing,
+                "scope 'sandbox:write' required for a route with its own url",
+            ));
         }
+
+        let (credential, mut problem) = match new.choose_credential(profile, &provider) {
+            Ok(credential) => (credential, None),
+            Err(error) => (None, Some(error.to_string())),
+        };
+        let key = credential.as_ref().or(provider.credentials.first());
+        let resolved = new.upstream.resolve(profile, &provider, &new.model, key);
+        if profile.is_some()
+            && let Err(error) = &resolved
+        {
+            problem = Some(error.to_string());
+        }
+        self.check_upstream(&new.upstream, &provider, &resolved.unwrap_or_default().auth)?;
+
         let key = (workspace.clone(), new.name.clone());
         let command = Command::SetRoute(SetRoute {
             workspace,
@@ -74,12 +124,57 @@ impl Operations {
             model: new.model,
             timeout_secs: new.timeout_secs,
             limit_models: new.limit_models,
+            upstream: new.upstream,
         });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| StoredRoute {
             route: state.routes.get(&key).cloned(),
             problem,
         }))
+    }
+
+    /// Checks what depends on the provider and on the replica's settings. `auth` is the place of the route's token.
+    fn check_upstream(
+        &self,
+        upstream: &RouteUpstream,
+        provider: &Provider,
+        auth: &Auth,
+    ) -> Result<(), Error> {
+        let mut fields = RequestValidator::default();
+        if let Some(url) = &upstream.url
+            && let Err(problem) = url.check_plain_http(&self.ports.http_networks)
+        {
+            fields.problem("url", problem);
+        }
+
+        let token_header = match encode::auth(auth).place {
+            Some(v1::auth::Place::Header(header)) => Some(header.name),
+            Some(v1::auth::Place::Basic(_)) => Some("authorization".to_owned()),
+            _ => None,
+        };
+        for (name, value) in &upstream.headers {
+            if token_header.as_ref() == Some(name) {
+                fields.problem(
+                    entry("headers", name),
+                    "already carries the route's token; choose that with --credential-key",
+                );
+            } else if value
+                .credential
+                .iter()
+                .any(|key| !provider.credentials.contains(key))
+            {
+                // The unknown key is not repeated: it may be the secret itself.
+                let known = Vec::from_iter(provider.credentials.iter().map(CredentialKey::as_str))
+                    .join(", ");
+                let problem = format!(
+                    "names a credential that provider {0} does not have (it has: {known}); add it with \
+                     `evermint provider update {0} --credential KEY=@FILE`",
+                    provider.name
+                );
+                fields.problem(entry("headers", name), problem);
+            }
+        }
+        fields.finish(|| Some(()))
     }
 
     pub(crate) async fn route(
@@ -103,34 +198,61 @@ impl Operations {
         call: &Call,
         workspace: Workspace,
         name: Name,
-    ) -> Result<v1::ResolvedRoute, Error> {
+    ) -> Result<v1::ResolveRouteResponse, Error> {
         call.require(Role::Editor, &workspace)?;
         let (state, route) = self.route(call, workspace.clone(), name, true).await?;
         let input = RouteInput::of(&state, &route);
         let input = input.ok_or_else(|| error::not_found(Kind::Route, &route.name))?;
         let credential = input.credential.as_ref();
         let lacking = || error::not_found(Kind::Credential, &input.provider.name);
+        let key = &credential.ok_or_else(lacking)?.id.key;
+
+        self.replica.prepare_read().await?;
+        let token = self.token_for_check(call, &input.provider, key).await?;
+        let upstream = build::upstream(&input, &self.ports.catalog).unwrap_or_default();
+
+        let mut credentials = Vec::new();
+        for (_, key) in upstream.credential_headers.values() {
+            credentials.push(v1::BundleCredential {
+                provider: input.provider.name.to_string(),
+                key: key.to_string(),
+                token: Some(self.token_for_check(call, &input.provider, key).await?),
+                ..v1::BundleCredential::default()
+            });
+        }
+
+        let route = v1::ResolvedRoute {
+            token: Some(token),
+            ..build::resolved(&input, upstream, &self.ports.http_networks)
+        };
+        Ok(v1::ResolveRouteResponse {
+            route: Some(route),
+            credentials,
+        })
+    }
+
+    /// Reads a live token, with a record in the audit trail.
+    async fn token_for_check(
+        self: &Arc<Self>,
+        call: &Call,
+        provider: &Provider,
+        key: &CredentialKey,
+    ) -> Result<v1::Token, Error> {
         let name = TokenName {
-            workspace: Some(workspace),
-            provider: Some(input.provider.name.clone()),
-            key: Some(credential.ok_or_else(lacking)?.id.key.clone()),
+            workspace: Some(provider.workspace.clone()),
+            provider: Some(provider.name.clone()),
+            key: Some(key.clone()),
             user: None,
         };
-        self.replica.prepare_read().await?;
         let live = Box::pin(self.live_token(call, &name)).await?;
         let values = live
             .values
             .iter()
             .filter_map(|(key, value)| Some((key.to_string(), value.expose_str()?.to_owned())));
-        let token = v1::Token {
+        Ok(v1::Token {
             values: values.collect(),
             expires_at_ms: None,
             generation: live.generation.0,
-        };
-        let upstream = build::upstream(&input, &self.ports.catalog).unwrap_or_default();
-        Ok(v1::ResolvedRoute {
-            token: Some(token),
-            ..build::resolved(&input, upstream)
         })
     }
 

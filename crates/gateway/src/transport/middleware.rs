@@ -133,6 +133,13 @@ impl Middleware {
         }
         let caller = match method.callers {
             AllowedCallers::Anyone => Caller::Anyone,
+            AllowedCallers::Agent => {
+                Box::pin(
+                    self.authenticator
+                        .identify_agent(&credentials, request.headers()),
+                )
+                .await?
+            }
             AllowedCallers::ClientOr(_) => {
                 wanted.purpose = Purpose::Token;
                 let reader = self.authenticator.identify_reader(&credentials, &wanted);

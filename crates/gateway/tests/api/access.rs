@@ -142,7 +142,7 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
 fn may(operator: &Operator, method: &MethodPolicy, about: About) -> bool {
     let needed = match method.callers {
         AllowedCallers::Anyone => return true,
-        AllowedCallers::Sandbox => return false,
+        AllowedCallers::Sandbox | AllowedCallers::Agent => return false,
         AllowedCallers::Operator(role)
         | AllowedCallers::SandboxOr(role)
         | AllowedCallers::ClientOr(role) => role,
@@ -254,11 +254,14 @@ async fn every_method_is_open_to_those_whom_its_row_names_and_to_nobody_else() {
                 );
             }
         }
-        // The admin token can use everything except methods for sandboxes only.
+        // The admin token can use everything except methods for sandboxes or agents only.
         let (inside, code) = let_in(&harness, method, Some("the-operator"), plain()).await;
         assert_eq!(
             inside,
-            method.callers != AllowedCallers::Sandbox,
+            !matches!(
+                method.callers,
+                AllowedCallers::Sandbox | AllowedCallers::Agent
+            ),
             "{path}: {code:?}"
         );
     }

@@ -74,6 +74,7 @@ fn write_elsewhere(harness: &Harness) -> u64 {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     }));
     harness.cluster.committed().meta.position.0
 }

@@ -134,6 +134,7 @@ impl Teams {
             identity: Some(rule),
             ttl_ms: None,
             user: String::new(),
+            allowed_hosts: Vec::new(),
         };
         self.harness
             .sandboxes()

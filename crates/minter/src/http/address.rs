@@ -1,9 +1,9 @@
 //! Decides which IP addresses an issuer may have. Protects against token endpoints inside the network
 //! (server-side request forgery).
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
-use evermint_core::network::IpNetwork;
+use evermint_core::network::{IpNetwork, SpecialAddress};
 
 /// Addresses that are allowed in addition to public ones.
 #[derive(Clone, Debug, Default)]
@@ -22,11 +22,7 @@ impl AddressRules {
         if self.networks.iter().any(|n| n.contains(ip)) || (self.loopback && ip.is_loopback()) {
             return Ok(());
         }
-        let kind = match ip {
-            IpAddr::V4(ip) => special_v4(ip),
-            IpAddr::V6(ip) => special_v6(ip),
-        };
-        kind.map_or(Ok(()), Err)
+        SpecialAddress::of(ip).map_or(Ok(()), |kind| Err(kind.into()))
     }
 }
 
@@ -35,55 +31,6 @@ pub(crate) fn setting(kind: &str) -> &'static str {
     match kind {
         "loopback" => "issuers.allow_loopback",
         _ => "issuers.allow_networks",
-    }
-}
-
-/// The kind of an IPv4 address that is not public, according to the
-/// [IANA registry](https://www.iana.org/assignments/iana-ipv4-special-registry).
-fn special_v4(ip: Ipv4Addr) -> Option<&'static str> {
-    // Azure's metadata endpoint has a public address.
-    const AZURE_WIRE_SERVER: [u8; 4] = [168, 63, 129, 16];
-    let kind = match ip.octets() {
-        [0, ..] => "unspecified",
-        [10, ..] | [192, 168, ..] => "private",
-        [172, b, ..] if (16..32).contains(&b) => "private",
-        [100, b, ..] if (64..128).contains(&b) => "shared (carrier-grade NAT)",
-        [127, ..] => "loopback",
-        [169, 254, ..] => "link-local (cloud metadata)",
-        AZURE_WIRE_SERVER => "cloud metadata",
-        [192, 0, 0, _] | [192, 88, 99, _] => "reserved",
-        [192, 0, 2, _] | [198, 51, 100, _] | [203, 0, 113, _] => "documentation",
-        [198, 18 | 19, ..] => "benchmarking",
-        [224..=239, ..] => "multicast",
-        [240..=255, ..] => "reserved",
-        _ => return None,
-    };
-    Some(kind)
-}
-
-/// The kind of an IPv6 address that is not public, according to the
-/// [IANA registry](https://www.iana.org/assignments/iana-ipv6-special-registry). Embedded IPv4 addresses
-/// follow the rules for IPv4.
-fn special_v6(ip: Ipv6Addr) -> Option<&'static str> {
-    let embedded = |high: u16, low: u16| {
-        special_v4(Ipv4Addr::from_bits(u32::from(high) << 16 | u32::from(low)))
-    };
-    match ip.segments() {
-        [0, 0, 0, 0, 0, 0, 0, 0] => Some("unspecified"),
-        [0, 0, 0, 0, 0, 0, 0, 1] => Some("loopback"),
-        // NAT64, RFC 6052.
-        [0x64, 0xff9b, 0, 0, 0, 0, high, low] => embedded(high, low),
-        // 6to4, RFC 3056.
-        [0x2002, high, low, ..] => embedded(high, low),
-        [0x2001, b, ..] if b < 0x200 => Some("reserved (Teredo and others)"),
-        [0x2001, 0xdb8, ..] => Some("documentation"),
-        [0x3fff, b, ..] if b < 0x1000 => Some("documentation"),
-        [0xfc00..=0xfdff, ..] => Some("private"),
-        [0xfe80..=0xfebf, ..] => Some("link-local"),
-        [0xff00..=0xffff, ..] => Some("multicast"),
-        // Global unicast.
-        [0x2000..=0x3fff, ..] => None,
-        _ => Some("reserved"),
     }
 }
 
@@ -106,12 +53,12 @@ mod tests {
             ("172.31.255.255", "private"),
             ("192.168.0.1", "private"),
             ("100.64.0.1", "shared"),
-            ("100.100.100.200", "shared"),
+            ("100.100.100.200", "metadata"),
             ("127.0.0.1", "loopback"),
             ("127.255.0.9", "loopback"),
             ("169.254.169.254", "metadata"),
             ("168.63.129.16", "metadata"),
-            ("192.0.0.192", "reserved"),
+            ("192.0.0.192", "metadata"),
             ("192.0.2.1", "documentation"),
             ("198.18.0.1", "benchmarking"),
             ("198.19.255.1", "benchmarking"),
@@ -131,12 +78,12 @@ mod tests {
             ("2002:a9fe:a9fe::1", "metadata"),
             ("2002:c0a8:1::", "private"),
             ("64:ff9b::a00:1", "private"),
-            ("64:ff9b:1::1", "reserved"),
+            ("64:ff9b:1::1", "unspecified"),
             ("2002:7f00:1::", "loopback"),
             ("2001::1", "reserved"),
             ("2001:db8::1", "documentation"),
             ("3fff::1", "documentation"),
-            ("fd00:ec2::254", "private"),
+            ("fd00:ec2::254", "metadata"),
             ("fc00::1", "private"),
             ("fe80::1", "link-local"),
             ("fec0::1", "reserved"),

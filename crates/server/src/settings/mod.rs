@@ -32,9 +32,9 @@ use serde::{Deserialize, Serialize};
 use crate::settings::export_target::ExportTarget;
 
 /// The sections of the file: a key below `[api]` is the setting `api_…`.
-const SECTIONS: [&str; 17] = [
+const SECTIONS: [&str; 18] = [
     "api", "login", "admin", "console", "oidc", "peer", "kek", "memory", "raft", "store", "backup",
-    "audit", "issuers", "exec", "limit", "log", "trace",
+    "audit", "routes", "issuers", "exec", "limit", "log", "trace",
 ];
 
 /// Settings that exist only in the file.
@@ -337,6 +337,11 @@ settings! {
     /// there.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Audit")]
     value audit_required: bool = false;
+
+    /// Networks in which routes may reach a model server over plain HTTP, such as 10.20.0.0/16. Tokens and prompts
+    /// cross these networks unencrypted. Use the same list on all replicas.
+    #[arg(long, value_delimiter = ',', value_name = "CIDR,…", help_heading = "Routes")]
+    value routes_allow_http_networks: Vec<IpNetwork> = Vec::new();
 
     /// Allow issuers on this host's loopback, also with plain http. For tests.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Issuers")]

@@ -1,12 +1,15 @@
 //! Starts what runs on a node: keys, mints, background work and the API.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
 use evermint_actors::Responses;
+use evermint_agent::RemoteAgent;
+use evermint_client::Snapshot;
 use evermint_core::port::StateView;
-use evermint_gateway::{AuditExport, LocalApi, Ports, RaftStatus};
+use evermint_gateway::{AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
 use evermint_minter::{HttpMinter, KubernetesApi, WebClient, WebhookClient};
 use evermint_replica::{Node, SystemClock};
 use evermint_seal::Keyring;
@@ -237,8 +240,20 @@ impl Services<'_> {
                 self.outbound.receivers,
             )),
             metrics: self.api_metrics,
+            http_networks: self.settings.routes_allow_http_networks.clone(),
+            program_environment,
         }
     }
+}
+
+/// The agent's own code decides the variables, so that the API and `evermint agent env` cannot differ.
+fn program_environment(program: ProgramSetting<'_>) -> BTreeMap<String, String> {
+    let agent = RemoteAgent {
+        url: program.url,
+        secret: Some(program.secret),
+        files: program.files,
+    };
+    agent.environment(&Snapshot::without_tokens(program.bundle))
 }
 
 fn serve_api(

@@ -176,6 +176,13 @@ struct LastCalls(watch::Sender<Option<v1::CallReport>>);
 
 #[tonic::async_trait]
 impl Calls for LastCalls {
+    async fn check_in(
+        &self,
+        _: Request<v1::CheckInRequest>,
+    ) -> Result<Response<v1::CheckInResponse>, Status> {
+        Err(Status::unimplemented("the mock serves one sandbox"))
+    }
+
     async fn report_calls(
         &self,
         request: Request<v1::ReportCallsRequest>,

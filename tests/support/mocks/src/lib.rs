@@ -69,7 +69,7 @@ impl Running {
             ..Timing::default()
         };
         let client = Client::builder()
-            .enforces_rules()
+            .enforces_destinations()
             .endpoints([gateway.url()])
             .sandbox("agent-7")
             .timing(timing)

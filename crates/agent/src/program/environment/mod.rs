@@ -11,6 +11,7 @@ mod models;
 pub(crate) mod remote;
 mod rivals;
 mod runtimes;
+mod tls_proxy;
 pub(super) mod variables;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,6 +4,7 @@
 //! in a stored login, and a base URL or key of the agent would take precedence over each of them.
 
 use evermint_client::{Route, Snapshot};
+use evermint_core::profile::pasted_url::AZURE_API_VERSION;
 
 use super::address::AgentAddress;
 use super::variables::Variables;
@@ -34,6 +35,7 @@ pub(super) fn configure(
             variables.set(name, format!("{url}/v1"));
         }
     }
+    azure(variables, &serving(snapshot, "openai_"), agent);
     anthropic(variables, &serving(snapshot, "anthropic_"), agent);
     match (serving(snapshot, "google_").first(), google) {
         (Some(&route), google) if google.is_none() || !is_vertex(route) => {
@@ -59,6 +61,28 @@ fn key_and_url<'a>(variables: &mut Variables, name: &str, agent: &'a AgentAddres
     }
     variables.set(name, agent.secret.unwrap_or(NO_KEY));
     agent.url
+}
+
+/// Lets `AzureOpenAI()` start without arguments, if a route leads to Azure or to a gateway with its API.
+fn azure(variables: &mut Variables, routes: &[Route<'_>], agent: &AgentAddress<'_>) {
+    let is_azure = |route: &Route<'_>| {
+        route.provider_type() == "azure-openai"
+            || route.query().contains("api-version=")
+            || route.base_url().contains(".azure-api.")
+    };
+    if !routes.iter().any(is_azure) {
+        return;
+    }
+
+    if !variables.has("AZURE_OPENAI_AD_TOKEN") && !variables.has("AZURE_OPENAI_API_KEY") {
+        variables.set("AZURE_OPENAI_API_KEY", NO_KEY);
+        // With variables of both APIs, the module-level client of OpenAI's Python SDK refuses to choose.
+        variables.offer("OPENAI_API_TYPE", "openai");
+    }
+
+    // The user's own endpoint keeps working through the proxy. The route decides the version that is sent.
+    variables.offer("AZURE_OPENAI_ENDPOINT", agent.models());
+    variables.offer("OPENAI_API_VERSION", AZURE_API_VERSION);
 }
 
 /// A model without its publisher.

@@ -23,7 +23,7 @@ function proxyFor(host) {
   const covers = (entry) => entry === "*" || `.${name}`.endsWith(`.${entry.replace(/^\*?\./, "")}`);
   const isLoopback = net.isIPv4(name) && name.startsWith("127.");
   const isDirect = isLoopback || direct.some((entry) => entry && covers(entry));
-  return proxy.startsWith("http://") && !isDirect ? new URL(proxy) : null;
+  return /^https?:\/\//.test(proxy) && !isDirect ? new URL(proxy) : null;
 }
 
 /** The same for `http://` URLs. Many proxies refuse tunnels to port 80, so they get one only in a closed network. */
@@ -47,7 +47,10 @@ function tunnel(proxy, host, port, done) {
     const login = decodeURIComponent(`${proxy.username}:${proxy.password}`);
     headers["proxy-authorization"] = `Basic ${Buffer.from(login).toString("base64")}`;
   }
-  const request = http.request(proxy.origin, { method: "CONNECT", path: target, headers, agent: false });
+  // Without `servername`, Node would expect the proxy to have a certificate for the host in the headers.
+  const servername = net.isIP(proxy.hostname.replace(/^\[|\]$/g, "")) ? "" : proxy.hostname;
+  const client = proxy.protocol === "https:" ? https : http;
+  const request = client.request(proxy.origin, { method: "CONNECT", path: target, headers, servername, agent: false });
   request.once("error", done);
   request.once("connect", (response, socket) => {
     if (response.statusCode === 200) {
@@ -64,7 +67,7 @@ function proxyHttpsAgents() {
   const connectDirectly = https.Agent.prototype.createConnection;
   https.Agent.prototype.createConnection = function (...args) {
     const [options, done] = args;
-    const isNew = typeof done === "function" && options.host && !options.socket && !options.socketPath;
+    const isNew = typeof done === "function" && options.host && !options.socket && !options.socketPath && options.method !== "CONNECT";
     // An agent with `proxyEnv` uses the proxy already. One with `lookup` or `localAddress` chooses its own addresses.
     const proxy = isNew && !options.proxyEnv && !options.lookup && !options.localAddress && proxyFor(options.host);
     if (!proxy) {

@@ -7,7 +7,7 @@ use evermint_client::Snapshot;
 
 use super::address::AgentAddress;
 use super::variables::Variables;
-use super::{git, java, models, placeholders, rivals, runtimes};
+use super::{git, java, models, placeholders, rivals, runtimes, tls_proxy};
 use crate::config::Config;
 use crate::error::Error;
 use crate::program::files::{BUNDLE, PublicFiles, to_pem};
@@ -40,7 +40,14 @@ impl RemoteAgent<'_> {
             git::configure_by_file(&mut variables, snapshot, format!("{dir}/{GIT_CONFIG}"));
         }
         models::configure(&mut variables, snapshot, &agent, None);
-        variables.into_set()
+
+        let mut variables = variables.into_set();
+        if let Some(dir) = self.files
+            && self.url.starts_with("https://")
+        {
+            tls_proxy::trust(&mut variables, dir);
+        }
+        variables
     }
 }
 
@@ -55,6 +62,7 @@ pub fn write_program_files(dir: &Path, certificates: &[u8]) -> Result<PathBuf, E
     let files = PublicFiles::create(dir)?;
     files.trust(&String::from_iter(certificates.iter().map(to_pem)))?;
     files.write(GIT_CONFIG, include_bytes!("gitconfig"))?;
+    tls_proxy::write_hashed(&files, &certificates)?;
     runtimes::write_node_module(&files)?;
     java::write_store(&files, &files.read(BUNDLE)?)?;
     Ok(files.dir)

@@ -231,6 +231,7 @@ fn encode_status(status: &ClusterStatus, replica: &ReplicaState) -> v1::GetClust
         staleness_ms: replica.view.staleness().map(millis),
         server_time_ms: replica.date().0,
         version: replica.limits.version.to_owned(),
+        feature_level: state.meta.feature_level,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use evermint_core::id::Name;
 use evermint_core::provider::limit;
+use evermint_core::upstream::{HEADERS_MAX, HeaderValue, RouteUpstream, header_name};
 use evermint_proto::v1;
 use evermint_proto::v1::inference_server::Inference;
 use tonic::{Request, Response, Status};
@@ -9,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::{Services, encode, named, open};
 use crate::operations::page::PageRequest;
 use crate::operations::routes::NewRoute;
-use crate::validate::RequestValidator;
+use crate::validate::{RequestValidator, entry};
 
 /// The route of requests that name none.
 const DEFAULT_ROUTE: &str = "inference.local";
@@ -30,6 +31,7 @@ impl Inference for Services {
         let credential = fields.optional("credential_key", &request.credential_key);
         fields.text("model", &request.model, limit::MODEL);
         fields.at_most("timeout_secs", request.timeout_secs, TIMEOUT_MAX_SECS);
+        let upstream = upstream(&mut fields, &request);
         let (workspace, new) = fields.finish(|| {
             let new = NewRoute {
                 name: name?,
@@ -38,6 +40,7 @@ impl Inference for Services {
                 model: request.model,
                 timeout_secs: request.timeout_secs,
                 limit_models: request.limit_models,
+                upstream,
             };
             Some((workspace?, new))
         })?;
@@ -73,9 +76,7 @@ impl Inference for Services {
         let (call, request) = open(request)?;
         let (workspace, name) = named(&request.workspace, "name", route_name(&request.name))?;
         let route = self.operations.resolve_route(&call, workspace, name);
-        Ok(Response::new(v1::ResolveRouteResponse {
-            route: Some(route.await?),
-        }))
+        Ok(Response::new(route.await?))
     }
 
     async fn list_routes(
@@ -113,4 +114,52 @@ impl Inference for Services {
 /// An empty name means the default route.
 fn route_name(text: &str) -> &str {
     if text.is_empty() { DEFAULT_ROUTE } else { text }
+}
+
+/// Parses a route's own URL and headers.
+fn upstream(fields: &mut RequestValidator, request: &v1::SetRouteRequest) -> RouteUpstream {
+    let mut upstream = RouteUpstream {
+        url: fields.optional("url", &request.url).flatten(),
+        protocol: fields.optional("protocol", &request.protocol).flatten(),
+        ..RouteUpstream::default()
+    };
+    if request.url.is_empty() && upstream.protocol.is_some() {
+        fields.problem("protocol", "needs a url");
+    }
+
+    // Google's console shows URLs that end with `/models/MODEL:ACTION`.
+    if let Some(url) = &upstream.url
+        && url
+            .path
+            .rsplit_once("/models/")
+            .is_some_and(|(_, model)| model.contains(':'))
+    {
+        let problem = format!(
+            "is the URL of one model; give the address of the API instead, such as {}",
+            url.origin
+        );
+        fields.problem("url", problem);
+    }
+
+    fields.count("headers", request.headers.len(), HEADERS_MAX);
+    for (name, value) in request.headers.iter().take(HEADERS_MAX) {
+        // An invalid name is not repeated: it may be a whole header line with a secret.
+        let name = match header_name(name) {
+            Ok(name) => name,
+            Err(problem) => {
+                fields.problem("headers", problem);
+                continue;
+            }
+        };
+        match HeaderValue::parse(&name, value) {
+            Ok(_) if upstream.headers.contains_key(&name) => {
+                fields.problem(entry("headers", &name), "is given twice")
+            }
+            Ok(value) => {
+                upstream.headers.insert(name, value);
+            }
+            Err(problem) => fields.problem(entry("headers", &name), problem),
+        }
+    }
+    upstream
 }

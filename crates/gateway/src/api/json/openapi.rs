@@ -119,6 +119,7 @@ fn request(binding: &Binding, schemas: &mut Schemas) -> Json {
     let callers = match binding.policy.callers {
         AllowedCallers::Anyone => "anyone".to_owned(),
         AllowedCallers::Sandbox => "sandbox".to_owned(),
+        AllowedCallers::Agent => "shared agent".to_owned(),
         AllowedCallers::Operator(role) => role.to_string(),
         AllowedCallers::SandboxOr(role) => format!("sandbox, {role}"),
         AllowedCallers::ClientOr(role) => format!("connector's client, {role}"),

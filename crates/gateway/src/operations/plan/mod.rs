@@ -428,7 +428,9 @@ pub(crate) fn broken_routes(
     let broken = routes.filter_map(|route| {
         let [was, is] = [before, after].map(|(profile, provider)| {
             let key = route.credential.as_ref().or(provider.credentials.first());
-            profile.upstream(&provider.config, &route.model, key)
+            route
+                .upstream
+                .resolve(Some(profile), provider, &route.model, key)
         });
         let (problem, provider) = (was.ok().and(is.err())?, &before.1.name);
         Some(format!(

@@ -1,7 +1,11 @@
 //! Keeps a provider's settings from being stored without effect.
 
+use evermint_core::command::Refusal;
+use evermint_core::profile::Format;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
+use evermint_core::upstream::UpstreamUrl;
+use evermint_core::version::Feature;
 
 use super::change::Mode;
 use super::{Planned, Planner};
@@ -15,6 +19,8 @@ impl Planner<'_> {
         let Some(profile) = self.profile else {
             return Ok(());
         };
+        self.check_base_urls(planned)?;
+
         let addresses = Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
         for (name, value) in &self.change.config {
             let is_known = profile.config.iter().any(|key| key.is_called(name))
@@ -54,6 +60,35 @@ impl Planner<'_> {
                 .changes
                 .warnings
                 .push(format!("{name} {problem}, so Evermint does not use it"));
+        }
+        Ok(())
+    }
+
+    /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and on the feature level.
+    fn check_base_urls(&self, planned: &Planned) -> Result<(), Error> {
+        for (name, value) in &planned.provider.config {
+            let is_new = self
+                .stored
+                .is_none_or(|old| old.config.get(name) != Some(value));
+            let is_base_url = self
+                .profile
+                .is_some_and(|profile| profile.is_base_url(name));
+            if is_new
+                && is_base_url
+                && Format::Url.check(value).is_err()
+                && let Ok(url) = value.parse::<UpstreamUrl>()
+            {
+                url.check_plain_http(&self.ports.http_networks)
+                    .map_err(|problem| error::invalid_field(&entry("config", name), problem))?;
+
+                if !self.state.has(Feature::ModelGateways) {
+                    return Err(Refusal::FeatureLevel {
+                        needs: Feature::ModelGateways.level(),
+                        has: self.state.meta.feature_level,
+                    }
+                    .into());
+                }
+            }
         }
         Ok(())
     }

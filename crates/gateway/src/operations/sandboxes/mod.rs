@@ -2,6 +2,7 @@
 
 pub(crate) mod attachments;
 pub(crate) mod calls;
+mod environment;
 mod grant_risk;
 pub(crate) mod tokens;
 
@@ -13,6 +14,7 @@ use evermint_core::command::{
     AttachProvider, Command, CreateSandbox, DeleteSandbox, DetachProvider, ExpireSandboxes,
 };
 use evermint_core::connector::UserId;
+use evermint_core::hosts::HostPattern;
 use evermint_core::id::{Name, SandboxId, ShardId, Workspace};
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
@@ -37,6 +39,7 @@ pub(crate) struct NewSandbox {
     pub(crate) identity: Option<IdentityRule>,
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) user: Option<UserId>,
+    pub(crate) allowed_hosts: Vec<HostPattern>,
 }
 
 /// A sandbox and a provider, by their names.
@@ -62,6 +65,7 @@ impl Operations {
             identity,
             ttl_ms,
             user,
+            allowed_hosts,
         } = new;
         let permit = call.require(Role::Editor, &workspace)?;
         self.check_identity_rule(call, &workspace, identity.as_ref())
@@ -80,6 +84,7 @@ impl Operations {
             identity,
             ttl_ms,
             user,
+            allowed_hosts,
         });
         let written = self.propose(&permit, command).await?;
         let undo = Command::DeleteSandbox(DeleteSandbox { id });

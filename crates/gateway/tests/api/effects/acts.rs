@@ -174,6 +174,7 @@ pub(super) const ACTS: &[Act] = &[
             identity: Some(identity),
             ttl_ms: None,
             user: String::new(),
+            allowed_hosts: Vec::new(),
         };
         request.encode_to_vec()
     }),
@@ -215,6 +216,20 @@ pub(super) const ACTS: &[Act] = &[
         Editor,
         &[ReturnSecret],
         |now| named(now, "box"),
+    ),
+    act(
+        "Sandboxes/IssueSandboxEnvironment",
+        Editor,
+        &[ReturnSecret],
+        |now| {
+            let request = v1::IssueSandboxEnvironmentRequest {
+                workspace: now.workspace(),
+                sandbox: "box".to_owned(),
+                url: "http://agent:7480".to_owned(),
+                files: String::new(),
+            };
+            request.encode_to_vec()
+        },
     ),
     act("Bundles/GetBundle", Editor, &[ReturnSecret], bundle),
     act("Bundles/WatchBundle", Editor, &[ReturnSecret], bundle),
@@ -440,6 +455,7 @@ pub(super) fn sandbox(now: &Now, name: &str) -> Vec<u8> {
         identity: None,
         ttl_ms: None,
         user: String::new(),
+        allowed_hosts: Vec::new(),
     };
     request.encode_to_vec()
 }

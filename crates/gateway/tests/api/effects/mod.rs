@@ -75,12 +75,11 @@ const HARMLESS: [&str; 27] = [
     "Audit/ListAudit",
 ];
 
-/// Parts of all secrets in answers: live tokens, sandbox tokens and secrets, client secrets, join tokens, and the response that
+/// Parts of all secrets in answers: live tokens, sandbox secrets, client secrets, join tokens, and the response that
 /// the fake cluster could not read.
-const SECRETS: [&[u8]; 7] = [
+const SECRETS: [&[u8]; 6] = [
     b"whsec_",
     b"live-",
-    b"eyJ",
     b"evermint-client-",
     b"evermint-join-",
     b"evermint-sandbox-",
@@ -244,15 +243,35 @@ async fn call(
             None => answer(&harness.channel, &path, Some(&login), request).await?,
         }
     };
-    // The cipher text of a backup has any three bytes now and then, but no text behind them.
-    let has = |secret: &&[u8]| {
-        let length = secret.len() + if *secret == b"eyJ" { 16 } else { 0 };
-        let mut parts = answer.windows(length);
-        parts.any(|part| part.starts_with(secret) && part.iter().all(u8::is_ascii_graphic))
-    };
-    let text = String::from_utf8_lossy(&answer);
+    Ok(has_secret(&answer))
+}
+
+/// Whether a response contains a login link, a JWT, or a value that begins like one of [`SECRETS`].
+///
+/// Responses also contain random text, such as public keys and the ciphertext of backups, in which a short marker
+/// appears now and then.
+fn has_secret(answer: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(answer);
     let has_link = text.replace("/connect/callback", "").contains("/connect/");
-    Ok(has_link || SECRETS.iter().any(has))
+    let has_marker = |marker: &&[u8]| answer.windows(marker.len()).any(|part| part == *marker);
+
+    // The header of a JWT is a JSON object, and its payload follows after a dot, which base64 does not have.
+    let has_jwt = text.match_indices("eyJ").any(|(at, _)| {
+        let rest =
+            text[at..].trim_start_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
+        rest.starts_with(".eyJ")
+    });
+
+    has_link || has_jwt || SECRETS.iter().any(has_marker)
+}
+
+#[test]
+fn a_public_key_that_begins_like_a_jwt_is_not_a_secret() {
+    assert!(!has_secret(
+        br#"{"kty":"RSA","n":"x7eyJq0Zr3kV9mPa1LwT5uHc8","e":"AQAB"}"#
+    ));
+    assert!(has_secret(br#"{"token":"x"}"#));
+    assert!(has_secret(b"\x0aeyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhIn0.c2ln"));
 }
 
 /// Creates everything that calls need and may have deleted or changed.
@@ -580,7 +599,9 @@ fn every_method_for_operators_is_tried_or_harmless() {
         let is_tried = ACTS.iter().any(|act| act.path == path);
         let is_harmless = HARMLESS.contains(&path);
         let expected = match method.callers {
-            AllowedCallers::Anyone | AllowedCallers::Sandbox => (false, false),
+            AllowedCallers::Anyone | AllowedCallers::Sandbox | AllowedCallers::Agent => {
+                (false, false)
+            }
             _ if is_harmless => (false, true),
             _ => (true, false),
         };

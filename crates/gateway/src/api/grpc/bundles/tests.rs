@@ -78,6 +78,7 @@ impl Bench {
             identity: None,
             ttl_ms: None,
             user: None,
+            allowed_hosts: Vec::new(),
         }));
         bench.apply(Command::SetRoute(SetRoute {
             workspace: Workspace::default_workspace(),
@@ -87,6 +88,7 @@ impl Bench {
             model: "large".to_owned(),
             timeout_secs: 60,
             limit_models: false,
+            upstream: Default::default(),
         }));
         bench
     }
@@ -290,6 +292,7 @@ async fn a_route_of_a_provider_that_is_not_attached_is_in_no_bundle() {
             model: "large".to_owned(),
             timeout_secs: 60,
             limit_models: false,
+            upstream: Default::default(),
         }))
     };
     let names = |bundle: &v1::Bundle| {
@@ -760,6 +763,7 @@ async fn every_one_of_a_thousand_watchers_is_given_the_new_bundle() {
             identity: None,
             ttl_ms: None,
             user: None,
+            allowed_hosts: Vec::new(),
         }));
         let message = v1::WatchBundleRequest {
             sandbox: name,
@@ -943,6 +947,7 @@ async fn the_environment_has_a_revision_of_its_own() {
             model: model.to_owned(),
             timeout_secs: 60,
             limit_models: false,
+            upstream: Default::default(),
         }))
     };
     for (what, step, bundle_changes, environment_changes) in [
@@ -1059,6 +1064,7 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
         identity: None,
         ttl_ms: None,
         user: None,
+        allowed_hosts: Vec::new(),
     }));
     let message = v1::GetBundleRequest {
         sandbox: id.to_string(),

@@ -108,6 +108,14 @@ pub(crate) fn route(state: &State, route: &Route) -> v1::Route {
         model: route.model.clone(),
         timeout_secs: route.timeout_secs,
         limit_models: route.limit_models,
+        url: text(route.upstream.url.as_ref()),
+        protocol: text(route.upstream.protocol),
+        headers: route
+            .upstream
+            .headers
+            .iter()
+            .map(|(name, value)| (name.clone(), value.to_string()))
+            .collect(),
         version: route.version,
     }
 }
@@ -142,6 +150,11 @@ pub(crate) fn sandbox(
         attachments: attachments.collect(),
         expires_at_ms: sandbox.expires_at.map(date(state)),
         user: text(sandbox.user.as_ref()),
+        allowed_hosts: sandbox
+            .allowed_hosts
+            .iter()
+            .map(ToString::to_string)
+            .collect(),
     }
 }
 

@@ -283,6 +283,9 @@ pub(super) fn route(state: &State, route: &Route) -> v1::SetRouteRequest {
         model: route.model,
         timeout_secs: route.timeout_secs,
         limit_models: route.limit_models,
+        url: route.url,
+        protocol: route.protocol,
+        headers: route.headers,
     }
 }
 
@@ -309,6 +312,7 @@ pub(super) fn sandbox(state: &State, catalog: &Catalog, sandbox: &Sandbox) -> v1
         name: sandbox.name,
         attachments: sandbox.providers.into_iter().map(attachment).collect(),
         identity: sandbox.identity,
+        allowed_hosts: sandbox.allowed_hosts,
     }
 }
 

@@ -3,9 +3,10 @@
 //! Each declaration is written to a copy of the state. That shows its stored form, in which it is compared, and the
 //! commands, which are then committed as one plan.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use evermint_core::hosts::HostPattern;
 use evermint_core::id::{Name, Workspace};
 use evermint_core::labels::has_all;
 use evermint_core::profile::catalog::Catalog;
@@ -260,6 +261,9 @@ impl Declared for v1::DeclaredSandbox {
                 if stored.identity != self.identity {
                     return Err(fixed("identity", "sandbox"));
                 }
+                if host_set(&stored.allowed_hosts) != host_set(&self.allowed_hosts) {
+                    return Err(fixed("allowed_hosts", "sandbox"));
+                }
             }
             None => {
                 // A restricted provider is never attached as a whole, not even for a moment.
@@ -269,6 +273,7 @@ impl Declared for v1::DeclaredSandbox {
                     name: sandbox.clone(),
                     providers: attached.iter().map(|a| a.provider.clone()).collect(),
                     identity: self.identity,
+                    allowed_hosts: self.allowed_hosts,
                     ..Default::default()
                 };
                 to.services.create_sandbox(to.request(create)?).await?;
@@ -304,6 +309,14 @@ impl Declared for v1::DeclaredSandbox {
         }
         Ok(None)
     }
+}
+
+/// Allowed hosts in their stored spelling, and in no particular order.
+fn host_set(hosts: &[String]) -> BTreeSet<Option<String>> {
+    hosts
+        .iter()
+        .map(|host| Some(host.parse::<HostPattern>().ok()?.to_string()))
+        .collect()
 }
 
 fn has_rules(attachment: &v1::Attachment) -> bool {

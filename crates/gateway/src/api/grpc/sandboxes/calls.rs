@@ -8,6 +8,8 @@ use crate::api::grpc::{Services, bundles, named, open};
 use crate::operations::sandboxes::calls::history::CALLS_MAX;
 use crate::validate::RequestValidator;
 
+/// Most reports in one check-in.
+const REPORTS_MAX: usize = 256;
 /// Most totals in a report.
 const TOTALS_MAX: usize = 64;
 /// Longest text in a report, in bytes.
@@ -23,22 +25,29 @@ impl Calls for Services {
         let sandbox = bundles::sandbox(&call, &request.sandbox, &request.workspace)?;
         let report = request.report.unwrap_or_default();
         let mut fields = RequestValidator::default();
-        fields.count("report.calls", report.calls.len(), CALLS_MAX);
-        fields.count("report.totals", report.totals.len(), TOTALS_MAX);
-        if report.count < report.calls.len() as u64 {
-            fields.problem("report.count", "is less than the number of calls");
-        }
-        let texts = (report.calls.iter())
-            .flat_map(|c| [&c.provider, &c.method, &c.host, &c.path, &c.rule, &c.reason]);
-        let texts = texts.chain(report.totals.iter().map(|totals| &totals.provider));
-        if let Some(long) = texts.map(String::len).find(|length| *length > TEXT_MAX) {
-            fields.too_long("report".to_owned(), long, TEXT_MAX);
-        }
+        check_report(&mut fields, &report);
         let report = fields.finish(|| Some(report))?;
         self.operations
             .report_calls(&call, sandbox.as_ref(), report)
             .await?;
         Ok(Response::new(v1::ReportCallsResponse {}))
+    }
+
+    async fn check_in(
+        &self,
+        request: Request<v1::CheckInRequest>,
+    ) -> Result<Response<v1::CheckInResponse>, Status> {
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        fields.count("reports", request.reports.len(), REPORTS_MAX);
+        for report in request.reports.iter().flat_map(|given| &given.report) {
+            check_report(&mut fields, report);
+        }
+        let reports = fields.finish(|| Some(request.reports))?;
+
+        Ok(Response::new(
+            self.operations.check_in(&call, reports).await,
+        ))
     }
 
     async fn list_calls(
@@ -58,5 +67,20 @@ impl Calls for Services {
             deleted: found.is_deleted,
             silent_replicas: found.silent.iter().map(|replica| replica.0).collect(),
         }))
+    }
+}
+
+fn check_report(fields: &mut RequestValidator, report: &v1::CallReport) {
+    fields.count("report.calls", report.calls.len(), CALLS_MAX);
+    fields.count("report.totals", report.totals.len(), TOTALS_MAX);
+    if report.count < report.calls.len() as u64 {
+        fields.problem("report.count", "is less than the number of calls");
+    }
+
+    let texts = (report.calls.iter())
+        .flat_map(|c| [&c.provider, &c.method, &c.host, &c.path, &c.rule, &c.reason]);
+    let texts = texts.chain(report.totals.iter().map(|totals| &totals.provider));
+    if let Some(long) = texts.map(String::len).find(|length| *length > TEXT_MAX) {
+        fields.too_long("report".to_owned(), long, TEXT_MAX);
     }
 }

@@ -6,6 +6,8 @@ pub(crate) mod tokens;
 
 use std::time::Duration;
 
+use evermint_core::hosts::ALLOWED_HOSTS_MAX;
+use evermint_core::hosts::AgentUrl;
 use evermint_core::provider::{Sandbox, limit};
 use evermint_core::state::State;
 use evermint_proto::v1;
@@ -18,6 +20,9 @@ use crate::error::Error;
 use crate::operations::sandboxes::Attachment;
 use crate::operations::sandboxes::NewSandbox;
 use crate::validate::RequestValidator;
+
+/// Longest path of a directory, in bytes.
+const PATH_MAX: usize = 4096;
 
 /// The shortest and the longest time after which a sandbox ends, in milliseconds.
 const TTL_MS: std::ops::RangeInclusive<u64> = 1_000..=365 * 86_400_000;
@@ -37,6 +42,7 @@ impl Sandboxes for Services {
         if request.ttl_ms.is_some_and(|ms| !TTL_MS.contains(&ms)) {
             fields.problem("ttl_ms", "must be between one second and 365 days");
         }
+        let allowed_hosts = fields.list("allowed_hosts", &request.allowed_hosts, ALLOWED_HOSTS_MAX);
         let user = fields.optional("user", &request.user);
         let (workspace, name, user) = fields.finish(|| Some((workspace?, name?, user?)))?;
         let new = NewSandbox {
@@ -44,6 +50,7 @@ impl Sandboxes for Services {
             providers,
             identity,
             ttl_ms: request.ttl_ms,
+            allowed_hosts,
             user,
         };
         let written = self
@@ -160,6 +167,29 @@ impl Sandboxes for Services {
             .await?;
         let secret = secret.expose_str().unwrap_or_default().to_owned();
         Ok(Response::new(v1::IssueSandboxSecretResponse { secret }))
+    }
+
+    async fn issue_sandbox_environment(
+        &self,
+        request: Request<v1::IssueSandboxEnvironmentRequest>,
+    ) -> Result<Response<v1::IssueSandboxEnvironmentResponse>, Status> {
+        let (call, request) = open(request)?;
+        let mut fields = RequestValidator::default();
+        let workspace = fields.workspace(&request.workspace);
+        let name = fields.parse("sandbox", &request.sandbox);
+        let url = fields.parse::<AgentUrl>("url", &request.url);
+        let files = (!request.files.is_empty()).then_some(request.files.as_str());
+        match files {
+            Some(dir) if dir.starts_with('/') => fields.text("files", dir, PATH_MAX),
+            Some(_) => fields.problem("files", "must be an absolute path, as the program sees it"),
+            None => {}
+        }
+        let (workspace, name, url) = fields.finish(|| Some((workspace?, name?, url?)))?;
+
+        let issuing = self
+            .operations
+            .issue_sandbox_environment(&call, &workspace, &name, &url, files);
+        Ok(Response::new(issuing.await?))
     }
 
     async fn detach_provider(

@@ -8,15 +8,18 @@ pub(crate) mod records;
 mod store;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use evermint_core::command::Kind;
 use evermint_core::id::{Name, ReplicaId, Workspace};
 use evermint_proto::v1;
+use evermint_seal::report_key;
 use history::CallHistory;
 use prost::Message as _;
 use records::lock;
+use tokio::task::JoinHandle;
 
-use crate::auth::caller::Call;
+use crate::auth::caller::{Call, Caller};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::operations::Operations;
@@ -24,6 +27,12 @@ use crate::operations::reads::bundles::SandboxName;
 
 /// How far the clock of an agent may be ahead, in milliseconds.
 const AHEAD_MAX_MS: u64 = 60_000;
+
+/// How long a check-in waits for the other replicas to have its reports. One of them may be down.
+const SHARING_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A replica counts as cut off after this long without contact to a leader. An election takes much less.
+const STALENESS_MAX: Duration = Duration::from_secs(10);
 
 /// The calls of a sandbox.
 pub(crate) struct FoundCalls {
@@ -39,24 +48,74 @@ impl Operations {
         &self,
         call: &Call,
         sandbox: Option<&SandboxName>,
-        mut report: v1::CallReport,
+        report: v1::CallReport,
     ) -> Result<(), Error> {
         let (sandbox, _) = self.readable_sandbox(call, sandbox).await?;
+        self.record_calls(CallHistory::of(&sandbox, vec![report]));
+        Ok(())
+    }
+
+    /// Records the reports of a shared agent, and tells it whether this replica can admit new sandboxes.
+    pub(crate) async fn check_in(
+        &self,
+        call: &Call,
+        reports: Vec<v1::SandboxReport>,
+    ) -> v1::CheckInResponse {
+        let serves = |workspace: &str| match &call.caller {
+            Caller::Client(agent) => agent.workspace.as_str() == workspace,
+            Caller::Anyone => true,
+            Caller::Operator(_) | Caller::Sandbox(_) => false,
+        };
+
+        let keyring = self.keyring();
+        let mut refused = Vec::new();
+        let mut sharing = Vec::new();
+        for (index, given) in (0..).zip(reports) {
+            match report_key::verify(keyring, &given.report_key) {
+                Some(sandbox) if serves(sandbox.workspace) => {
+                    sharing.extend(self.record_calls(CallHistory {
+                        workspace: sandbox.workspace.to_owned(),
+                        name: sandbox.name.to_owned(),
+                        id: sandbox.id.to_owned(),
+                        created_at: sandbox.created_at,
+                        agents: Vec::from_iter(given.report),
+                    }))
+                }
+                _ => refused.push(index),
+            }
+        }
+
+        // The agent forgets these calls when it has the response, so they should survive a crash of this replica by then.
+        let _ = tokio::time::timeout(SHARING_TIMEOUT, futures::future::join_all(sharing)).await;
+
+        let staleness = self.replica.check_staleness();
+        v1::CheckInResponse {
+            current: staleness.is_ok_and(|staleness| staleness < STALENESS_MAX),
+            refused,
+        }
+    }
+
+    /// Stores a report. Returns the task that passes it on to the other replicas, unless too many of them are running.
+    fn record_calls(&self, mut history: CallHistory) -> Option<JoinHandle<()>> {
         let latest = self.replica.view.wall().0 + AHEAD_MAX_MS;
-        for reported in &mut report.calls {
+        for reported in history
+            .agents
+            .iter_mut()
+            .flat_map(|report| &mut report.calls)
+        {
             reported.sandbox = String::new();
             reported.time_ms = reported.time_ms.min(latest);
         }
-        let history = CallHistory::of(&sandbox, vec![report]);
-        if let Ok(permit) = Arc::clone(&self.calls.sharing).try_acquire_owned() {
-            let (control, message) = (Arc::clone(&self.ports.control), history.encode_to_vec());
-            tokio::spawn(async move {
-                control.share(message).await;
-                drop(permit);
-            });
-        }
+
+        let message = history.encode_to_vec();
         lock(&self.calls.store).add(history);
-        Ok(())
+
+        let permit = Arc::clone(&self.calls.sharing).try_acquire_owned().ok()?;
+        let control = Arc::clone(&self.ports.control);
+        Some(tokio::spawn(async move {
+            control.share(message).await;
+            drop(permit);
+        }))
     }
 
     /// Collects the calls of a sandbox from all replicas, also after it was deleted.

@@ -1,0 +1,84 @@
+//! What a route adds to its calls for a model gateway: secret headers and a fixed query.
+
+use evermint_client::{CredentialHeader, Route};
+use evermint_core::secret::Secret;
+use evermint_core::upstream::parameter_name;
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+
+use crate::error_response::ErrorResponse;
+use crate::upstream::echo::SentSecret;
+
+/// Sets the headers whose values are credentials. They replace any header of the caller with the same name.
+pub(super) fn add_credential_headers(
+    route: Route<'_>,
+    headers: &mut HeaderMap,
+) -> Result<(), ErrorResponse> {
+    for header in route.credential_headers() {
+        let describe = |problem: &str| {
+            let CredentialHeader {
+                name,
+                credential_key,
+                ..
+            } = header;
+            format!(
+                "route {:?} cannot send {credential_key} in the header {name}: {problem}",
+                route.name()
+            )
+        };
+        let secret = value(route, header)
+            .map_err(|problem| ErrorResponse::temporary("no-token", describe(&problem)))?;
+
+        let text = Secret::new([header.prefix.as_bytes(), secret.expose()].concat());
+        let (Ok(name), Ok(mut value)) = (
+            header.name.parse::<HeaderName>(),
+            HeaderValue::from_bytes(text.expose()),
+        ) else {
+            let text = describe("its value contains a line break or another control character");
+            return Err(ErrorResponse::new(
+                StatusCode::BAD_GATEWAY,
+                "bad-route",
+                text,
+            ));
+        };
+        value.set_sensitive(true);
+        headers.insert(name, value);
+    }
+    Ok(())
+}
+
+/// The secrets in these headers.
+pub(crate) fn header_secrets(route: Route<'_>) -> impl Iterator<Item = SentSecret> {
+    let headers = route.credential_headers().iter();
+    headers.filter_map(move |header| {
+        Some((
+            header.credential_key.clone(),
+            value(route, header).ok()?.clone(),
+        ))
+    })
+}
+
+fn value<'a>(route: Route<'a>, header: &CredentialHeader) -> Result<&'a Secret, String> {
+    let credential = route
+        .credentials()
+        .find(|c| c.key() == header.credential_key);
+    let token = credential
+        .ok_or("the provider lacks this credential, or is attached with a narrowing")?
+        .token();
+    token.usable().map_err(|why| why.to_string())?;
+    Ok(token.value().ok_or("it has no single value")?)
+}
+
+/// Joins the route's query and the caller's. The caller cannot replace a parameter of the route.
+pub(super) fn with_fixed_query(route: Route<'_>, callers: Option<String>) -> Option<String> {
+    if route.query().is_empty() {
+        return callers;
+    }
+
+    let fixed = route.query().split('&');
+    let names = Vec::from_iter(fixed.clone().map(parameter_name));
+    let others = callers
+        .iter()
+        .flat_map(|query| query.split('&'))
+        .filter(|pair| !names.contains(&parameter_name(pair)));
+    Some(Vec::from_iter(fixed.chain(others)).join("&"))
+}

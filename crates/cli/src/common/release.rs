@@ -1,0 +1,25 @@
+//! Keeps a request from a cluster that would silently ignore some of its fields.
+
+use anyhow::Result;
+use evermint_core::version::LEVEL_5;
+use evermint_process::exit::advised;
+use evermint_proto::v1;
+use tonic::Code;
+
+use crate::common::context::ClientContext;
+
+/// Fails if the cluster may have a replica before release 0.1.4, which does not know `options`.
+pub(crate) async fn require_current_replica(client: &ClientContext, options: &str) -> Result<()> {
+    // A token with narrow scopes may not read the status. Its request is still checked by a current replica.
+    let request = v1::GetClusterStatusRequest::default();
+    let status = client
+        .gateways
+        .read_unless(Code::PermissionDenied, request)
+        .await?;
+
+    if status.is_some_and(|status| status.feature_level < LEVEL_5) {
+        let problem = format!("the cluster does not support {options} yet, so nothing was changed");
+        return Err(advised(problem, "upgrade all replicas to 0.1.4 or later"));
+    }
+    Ok(())
+}

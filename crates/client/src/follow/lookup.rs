@@ -1,0 +1,85 @@
+//! Resolves the host names of endpoints periodically.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use crate::follow::jitter::Jitter;
+use crate::follow::resolve::Resolve;
+use crate::names;
+use crate::state::ClientState;
+
+/// The addresses of each endpoint, in the order of the endpoints.
+pub(crate) type Addresses = Vec<Vec<SocketAddr>>;
+
+/// Timeout of one lookup.
+const BOUND: Duration = Duration::from_secs(5);
+/// Minimum interval between lookups of one name.
+const GAP: Duration = Duration::from_secs(1);
+/// Maximum number of addresses used for one name.
+const ADDRESSES_MAX: usize = 64;
+
+/// Resolves the host of one endpoint periodically.
+pub(crate) struct PeriodicLookup {
+    /// Index in the list of endpoints.
+    pub(crate) url: usize,
+    pub(crate) host: String,
+    pub(crate) port: u16,
+    pub(crate) every: Duration,
+    pub(crate) resolver: Arc<dyn Resolve>,
+    /// Requests a lookup before the interval ends.
+    pub(crate) wanted: Arc<Notify>,
+    pub(crate) addresses: watch::Sender<Addresses>,
+    pub(crate) state: Arc<ClientState>,
+    pub(crate) jitter: Jitter,
+}
+
+impl PeriodicLookup {
+    /// Runs until the task is aborted.
+    pub(crate) async fn run(mut self) {
+        loop {
+            self.once().await;
+            let every = self.jitter.interval(self.every);
+            sleep(GAP.min(every)).await;
+            tokio::select! {
+                () = sleep(every.saturating_sub(GAP)) => {}
+                () = self.wanted.notified() => {}
+            }
+        }
+    }
+
+    async fn once(&self) {
+        let answer = timeout(BOUND, self.resolver.resolve(&self.host, self.port)).await;
+        let cause = match answer {
+            Ok(Ok(found)) if !found.is_empty() => {
+                self.state.counters.resolutions.inc();
+                self.publish(found);
+                return;
+            }
+            Ok(Ok(_)) => "the name has no address".to_owned(),
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer in time".to_owned(),
+        };
+        self.state.counters.resolutions_failed.inc();
+        tracing::warn!(
+            { names::HOST } = self.host,
+            { names::CAUSE } = cause,
+            "cannot resolve the name of an endpoint"
+        );
+    }
+
+    fn publish(&self, mut found: Vec<SocketAddr>) {
+        found.sort_unstable();
+        found.dedup();
+        found.truncate(ADDRESSES_MAX);
+        self.addresses.send_if_modified(|addresses| {
+            let known = &mut addresses[self.url];
+            let changed = *known != found;
+            *known = found;
+            changed
+        });
+    }
+}

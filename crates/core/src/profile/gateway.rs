@@ -1,0 +1,158 @@
+//! Applies a route's own URL and headers, which lead to a model gateway, on top of the provider's profile.
+
+use std::collections::BTreeMap;
+
+use super::Profile;
+use super::pasted_url::{PastedUrl, has_version};
+use super::route::{NoUpstream, Upstream, path_of};
+use crate::environment;
+use crate::id::CredentialKey;
+use crate::provider::Provider;
+use crate::upstream::{ApiFamily, RouteUpstream, UpstreamUrl};
+
+const OPENAI_PROTOCOLS: &[&str] = &[
+    "openai_chat_completions",
+    "openai_completions",
+    "openai_responses",
+    "openai_embeddings",
+];
+
+impl RouteUpstream {
+    /// The upstream of a route to `model` that uses the provider's credential `key`.
+    ///
+    /// # Errors
+    /// Why the route has no base URL.
+    pub fn resolve(
+        &self,
+        profile: Option<&Profile>,
+        provider: &Provider,
+        model: &str,
+        key: Option<&CredentialKey>,
+    ) -> Result<Upstream, NoUpstream> {
+        let mut upstream = match (&self.url, profile) {
+            (Some(url), _) => self.at_own_url(url, profile, provider, model, key)?,
+            (None, Some(profile)) => profile.upstream(&provider.config, model, key)?,
+            (None, None) => {
+                let missing = || NoUpstream::NoBaseUrl("base_url".to_owned());
+                Upstream {
+                    base_url: environment::base_url(provider)
+                        .ok_or_else(missing)?
+                        .to_owned(),
+                    model: model.to_owned(),
+                    ..Upstream::default()
+                }
+            }
+        };
+
+        // A header of the route takes precedence over those of the profile and the caller.
+        for (name, value) in &self.headers {
+            upstream
+                .headers
+                .retain(|other, _| !other.eq_ignore_ascii_case(name));
+            upstream
+                .passthrough_headers
+                .retain(|other| !other.eq_ignore_ascii_case(name));
+            upstream.credential_headers.remove(name);
+            upstream.add_header(name, value.clone());
+        }
+        Ok(upstream)
+    }
+
+    fn at_own_url(
+        &self,
+        url: &UpstreamUrl,
+        profile: Option<&Profile>,
+        provider: &Provider,
+        model: &str,
+        key: Option<&CredentialKey>,
+    ) -> Result<Upstream, NoUpstream> {
+        let pasted = PastedUrl::of(url);
+        let of_path = url
+            .path
+            .trim_end_matches("/v1")
+            .ends_with("/anthropic")
+            .then_some(ApiFamily::Anthropic);
+        let family = self.protocol.or(pasted.family).or(of_path);
+
+        let mut upstream = match profile {
+            // The gateway forwards the vendor's own API, whose paths the profile knows.
+            Some(profile) if family.is_none() && profile.takes_any_url() => profile.upstream(
+                &profile.settings_with_url(&provider.config, url),
+                model,
+                key,
+            )?,
+            _ => {
+                let protocols = match family.unwrap_or(ApiFamily::OpenAi) {
+                    ApiFamily::OpenAi => OPENAI_PROTOCOLS,
+                    ApiFamily::Anthropic => &["anthropic_messages"],
+                };
+                Upstream {
+                    base_url_is_exact: pasted.family.is_some()
+                        && !has_version(path_of(&pasted.base)),
+                    base_url: pasted.base,
+                    query: pasted.query,
+                    is_plain_http: url.is_plain_http(),
+                    protocols: protocols.iter().map(|name| (*name).to_owned()).collect(),
+                    auth: profile
+                        .map(|profile| profile.auth_of_calls(key))
+                        .unwrap_or_default(),
+                    model: model.to_owned(),
+                    ..Upstream::default()
+                }
+            }
+        };
+
+        // OpenAI's SDKs add no version to a base URL, but other tools do, so gateways document both forms.
+        let path = path_of(&upstream.base_url);
+        let is_openai = upstream
+            .protocols
+            .iter()
+            .all(|name| !name.starts_with("anthropic_"));
+        if is_openai
+            && !path.is_empty()
+            && !has_version(path)
+            && !upstream.base_url_is_exact
+            && upstream.fallback_base_url.is_empty()
+        {
+            upstream.base_url_is_exact = true;
+            upstream.fallback_base_url = format!("{}/v1", upstream.base_url);
+        }
+        Ok(upstream)
+    }
+}
+
+impl Profile {
+    /// Whether a setting of this name gives the base URL of a model API.
+    pub fn is_base_url(&self, name: &str) -> bool {
+        let key = self.config.iter().find(|key| key.is_called(name));
+        let name = key.map_or(name, |key| &key.name);
+        self.base_url_settings().any(|setting| setting == name)
+    }
+
+    fn base_url_settings(&self) -> impl Iterator<Item = &String> {
+        self.inference.iter().flat_map(|api| &api.base_url_from)
+    }
+
+    fn takes_any_url(&self) -> bool {
+        !self.inference.is_empty()
+            && self
+                .inference
+                .iter()
+                .all(|api| !api.base_url_from.is_empty())
+    }
+
+    /// A provider's settings with `url` as their base URL.
+    fn settings_with_url(
+        &self,
+        config: &BTreeMap<String, String>,
+        url: &UpstreamUrl,
+    ) -> BTreeMap<String, String> {
+        let mut config = config.clone();
+        config.retain(|name, _| !self.is_base_url(name));
+        config.extend(
+            self.base_url_settings()
+                .map(|name| (name.clone(), url.to_string())),
+        );
+        config
+    }
+}

@@ -1,0 +1,81 @@
+//! Finds the base URL in a URL that was copied from a vendor's console, which often shows the URL of one call.
+
+use crate::upstream::{ApiFamily, UpstreamUrl, parameter_name};
+
+/// The version of Azure OpenAI's API that is used if the URL of a deployment has none. Azure requires one there.
+pub const AZURE_API_VERSION: &str = "2024-10-21";
+
+const CHAT: &str = "/chat/completions";
+
+/// The ends of the paths of calls. `CHAT` has to come before `/completions`.
+const CALLS: [(&str, ApiFamily); 5] = [
+    (CHAT, ApiFamily::OpenAi),
+    ("/completions", ApiFamily::OpenAi),
+    ("/responses", ApiFamily::OpenAi),
+    ("/embeddings", ApiFamily::OpenAi),
+    ("/messages", ApiFamily::Anthropic),
+];
+
+/// What a URL says about its API.
+pub(super) struct PastedUrl {
+    /// Without the path of a call, and without the query.
+    pub(super) base: String,
+    pub(super) query: String,
+    /// Set if the URL is that of a call or a deployment. The paths of calls then follow `base` directly.
+    pub(super) family: Option<ApiFamily>,
+}
+
+impl PastedUrl {
+    pub(super) fn of(url: &UpstreamUrl) -> Self {
+        let call = CALLS.iter().find_map(|(end, family)| {
+            let base = url.path.strip_suffix(end)?;
+
+            // A gateway can also serve a whole API below a word such as `/embeddings`.
+            let is_call = *end == CHAT
+                || !url.query.is_empty()
+                || has_version(base)
+                || deployment(base).is_some();
+            is_call.then_some((base, Some(*family)))
+        });
+        let (path, mut family) = call.unwrap_or((&url.path, None));
+
+        let mut query = url.query.clone();
+        if let Some((root, _)) = deployment(path) {
+            let has_api_version = query
+                .split('&')
+                .any(|pair| parameter_name(pair) == "api-version");
+            if root.ends_with("/openai") || has_api_version {
+                family = family.or(Some(ApiFamily::OpenAi));
+            }
+            if root.ends_with("/openai") && !has_api_version {
+                let separator = if query.is_empty() { "" } else { "&" };
+                query = format!("{query}{separator}api-version={AZURE_API_VERSION}");
+            }
+        }
+
+        Self {
+            base: format!("{}{path}", url.origin),
+            query,
+            family,
+        }
+    }
+}
+
+/// Splits a URL or path that ends with `/deployments/NAME` into the part before that and the name.
+pub fn deployment(base: &str) -> Option<(&str, &str)> {
+    let (root, name) = base.rsplit_once("/deployments/")?;
+    (!name.contains('/')).then_some((root, name))
+}
+
+/// Whether a path has a segment that is a version.
+pub(super) fn has_version(path: &str) -> bool {
+    path.split('/').any(is_version)
+}
+
+/// Whether a segment of a path is a version, such as `v1` or `v1beta1`.
+pub fn is_version(segment: &str) -> bool {
+    let mut bytes = segment.bytes();
+    bytes.next() == Some(b'v')
+        && bytes.next().is_some_and(|b| b.is_ascii_digit())
+        && bytes.all(|b| b.is_ascii_alphanumeric())
+}

@@ -1,0 +1,45 @@
+//! The variables with which a program uses a shared agent.
+
+use std::sync::Arc;
+
+use evermint_core::command::Kind;
+use evermint_core::hosts::AgentUrl;
+use evermint_core::id::{Name, Workspace};
+use evermint_core::provider::Sandbox;
+use evermint_proto::v1;
+use prost::Message as _;
+
+use crate::auth::caller::Call;
+use crate::error::{self, Error};
+use crate::operations::Operations;
+use crate::ports::ProgramSetting;
+
+impl Operations {
+    pub(crate) async fn issue_sandbox_environment(
+        self: &Arc<Self>,
+        call: &Call,
+        workspace: &Workspace,
+        name: &Name,
+        url: &AgentUrl,
+        files: Option<&str>,
+    ) -> Result<v1::IssueSandboxEnvironmentResponse, Error> {
+        // This checks the role and writes the audit record. Afterwards, the replica also has all earlier attachments.
+        let secret = self.issue_sandbox_secret(call, workspace, name).await?;
+        let sandbox = self.find::<Sandbox>(workspace, name).await?;
+
+        // A placeholder has the shape of its token, and an idle user has no token yet.
+        Box::pin(self.await_tokens(&sandbox)).await;
+        let encoded = self.bundles.current(sandbox.id);
+        let encoded = encoded.ok_or_else(|| error::not_found(Kind::Sandbox, name))?;
+        let bundle = v1::Bundle::decode(&*encoded.bytes).expect("this replica has encoded it");
+
+        let logins = bundle.logins.clone();
+        let variables = (self.ports.program_environment)(ProgramSetting {
+            bundle,
+            url: url.as_str(),
+            secret: secret.expose_str().unwrap_or_default(),
+            files,
+        });
+        Ok(v1::IssueSandboxEnvironmentResponse { variables, logins })
+    }
+}
