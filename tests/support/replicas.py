@@ -7,6 +7,14 @@ import time
 
 TIMEOUT_SECONDS = 120
 
+# A closed port in place of each cloud's metadata service, so that no replica finds the identity of a cloud VM.
+METADATA_OVERRIDES = {
+    "AWS_EC2_METADATA_SERVICE_ENDPOINT": "http://127.0.0.1:1",
+    "AZURE_POD_IDENTITY_AUTHORITY_HOST": "http://127.0.0.1:1",
+    "GCE_METADATA_HOST": "127.0.0.1:1",
+    "IBMCLOUD_CR_VPC_URL": "http://127.0.0.1:1",
+}
+
 
 def wait_for(what, probe):
     deadline = time.monotonic() + TIMEOUT_SECONDS
@@ -33,9 +41,10 @@ class Replica:
 
     def start(self, *options):
         command = [self.program, "serve", *self.options(), *options]
+        variables = {"HOME": str(self.data_dir.parent), **METADATA_OVERRIDES}
         # Tests limit the size of its files. So SIGXFSZ stays ignored, as in Python, and the log goes through a pipe.
         self.process = subprocess.Popen(
-            command, cwd=self.data_dir.parent, env={}, stderr=subprocess.PIPE, text=True, restore_signals=False
+            command, cwd=self.data_dir.parent, env=variables, stderr=subprocess.PIPE, text=True, restore_signals=False
         )
         threading.Thread(target=self._read_log, args=[self.process.stderr], daemon=True).start()
 

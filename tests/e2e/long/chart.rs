@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use evermint_harness::launch;
 use evermint_harness::{Idp, Process, eventually, evermint, free_port};
 use evermint_issuer::Client;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
@@ -296,6 +297,7 @@ async fn the_replicas_beside_openshell_give_it_tokens() {
             file(&format!("/etc/evermint/tls/{name}"), text);
         }
         let mut command = Command::new(evermint());
+        launch::isolate(&mut command, &pod.dir);
         for arg in container["args"].as_array().unwrap() {
             command.arg(pod.here(arg.as_str().unwrap(), &pods));
         }

@@ -4,15 +4,12 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use evermint_harness::launch;
 use rustix::process::{Pid, Signal, kill_process};
 
 fn program(name: impl AsRef<std::ffi::OsStr>) -> Command {
     let mut command = Command::new(name);
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"EVERMINT_") {
-            command.env_remove(name);
-        }
-    }
+    launch::isolate(&mut command, env!("CARGO_TARGET_TMPDIR").as_ref());
     command
 }
 

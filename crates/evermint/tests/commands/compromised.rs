@@ -79,7 +79,7 @@ impl Cluster {
     }
 
     async fn start(settings: Settings) -> RunningReplica {
-        let starting = Box::pin(RunningReplica::start(settings));
+        let starting = crate::site::start_replica(settings);
         let started = tokio::time::timeout(BOUND, starting).await;
         started.expect("in time").unwrap()
     }

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use evermint::settings::Settings;
 use evermint::wire::RunningReplica;
+use evermint_harness::launch;
 use evermint_issuer::{Client, Config, Handle, Issuer, Running};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -89,11 +90,7 @@ impl Site {
         };
         change(dir.path(), &mut settings);
         let is_plain = settings.api_tls_cert.is_none();
-        let starting = Box::pin(RunningReplica::start(settings));
-        let replica = tokio::time::timeout(BOUND, starting)
-            .await
-            .unwrap()
-            .unwrap();
+        let replica = start_replica(settings).await.unwrap();
         let site = Self {
             url: format!("http://{}", replica.api_addr),
             dir,
@@ -196,15 +193,28 @@ impl Site {
     }
 }
 
+/// Starts a replica in this process, with the same metadata overrides as the harness gives to a child process.
+pub(crate) async fn start_replica(settings: Settings) -> anyhow::Result<RunningReplica> {
+    let host = launch::METADATA_OVERRIDES.map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let starting = Box::pin(RunningReplica::start_on(
+        settings,
+        host.into_iter().collect(),
+    ));
+    tokio::time::timeout(BOUND, starting).await?
+}
+
+thread_local! {
+    /// The home directory of a test's commands. Each test has its own thread.
+    static HOME: TempDir = tempfile::tempdir().unwrap();
+}
+
 /// The program, without environment variables that would affect it.
 pub(crate) fn program() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_evermint"));
-    for (name, _) in std::env::vars_os() {
-        let bytes = name.as_encoded_bytes();
-        if bytes.starts_with(b"EVERMINT_") || bytes.starts_with(b"GOOGLE_") {
-            command.env_remove(name);
-        }
-    }
+    HOME.with(|home| {
+        launch::isolate(&mut command, home.path());
+    });
+
     // `inference set` must not call a real API.
     command.env("EVERMINT_NO_CHECK", "true");
     command

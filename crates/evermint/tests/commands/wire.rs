@@ -4,18 +4,18 @@ use std::fs::Permissions;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use evermint::settings::Settings;
-use evermint::wire::RunningReplica;
 use evermint_core::port::StateView as _;
 use evermint_ports::free_port;
+
+use crate::site::{program, start_replica as start};
 
 const FREE: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 0);
 
 fn run(args: &[&str], path: &Path) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_evermint"));
+    let mut command = program();
     let ran = command.args(args).arg(path).output();
     assert!(ran.expect("evermint runs").status.success());
 }
@@ -38,11 +38,6 @@ fn settings(dir: &Path, kek: &str) -> Settings {
         insecure_loopback: true,
         ..Settings::default()
     }
-}
-
-async fn start(settings: Settings) -> anyhow::Result<RunningReplica> {
-    let starting = Box::pin(RunningReplica::start(settings));
-    tokio::time::timeout(Duration::from_secs(30), starting).await?
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -187,7 +182,7 @@ async fn probes_tell_a_replica_that_starts_from_one_that_serves() {
         peers: vec!["127.0.0.1:1".to_owned(), "127.0.0.1:2".to_owned()],
         ..alone.clone()
     };
-    let starting = tokio::spawn(Box::pin(RunningReplica::start(waiting)));
+    let starting = tokio::spawn(start(waiting));
     let live = async {
         while probe(port, "/livez").await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;

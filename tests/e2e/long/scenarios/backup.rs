@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use evermint_harness::launch;
 use evermint_harness::{
     Admin, Cluster, Grant, Idp, Mints, Options, Process, Refreshing, eventually, evermint,
     free_port, say,
@@ -45,9 +46,9 @@ async fn new_cluster(dir: &Path, how: &str, from: &Path, kek: &Path) -> (Process
         .arg("--data-dir")
         .arg(&data_dir));
     let api = free_port();
-    let mut command = Command::new(evermint());
+    let mut command = launch::replica(dir);
     command
-        .args(["serve", "--insecure-loopback", "--issuers-allow-loopback"])
+        .args(["--insecure-loopback", "--issuers-allow-loopback"])
         .arg(format!("--api-listen=127.0.0.1:{api}"))
         .arg(format!("--peer-listen=127.0.0.1:{}", free_port()))
         .arg(format!("--admin-listen=127.0.0.1:{}", free_port()))

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use evermint_harness::launch;
 use evermint_harness::{Cluster, Options, Process, Sandboxes, eventually, evermint, free_port};
 use evermint_proto::v1::bundles_client::BundlesClient;
 use evermint_proto::v1::keys_client::KeysClient;
@@ -80,21 +81,19 @@ async fn keys_of_both_kinds_are_replaced_while_leaders_are_killed() {
     // A replica that has only the former key reports it, and so does a new one that wants to join.
     cluster.terminate(0, BOUND);
     cluster.rekey(0, &former, None);
-    let told = refused(
-        Command::new(evermint())
-            .arg("serve")
-            .arg("--config")
-            .arg(cluster.config(0)),
-    );
+    let told = refused(launch::serve(
+        &mut Command::new(evermint()),
+        cluster.config(0),
+    ));
     assert!(
         told.contains(&next.1) && told.contains(&former_name),
         "{told}"
     );
     let dir = tempfile::tempdir().expect("a directory");
     let peer = format!("--peers=127.0.0.1:{}", cluster.replica(1).peer_port);
-    let mut joiner = Command::new(evermint());
+    let mut joiner = launch::replica(dir.path());
     joiner
-        .args(["serve", "--insecure-loopback", &peer])
+        .args(["--insecure-loopback", &peer])
         .arg(format!("--kek-command=/bin/cat {}", former.display()))
         .arg(format!("--data-dir={}", dir.path().display()))
         .arg(format!("--api-listen=127.0.0.1:{}", free_port()))
@@ -107,11 +106,6 @@ async fn keys_of_both_kinds_are_replaced_while_leaders_are_killed() {
 
 /// Returns the log of a replica that refuses to start.
 fn refused(command: &mut Command) -> String {
-    for (name, _) in std::env::vars_os() {
-        if name.as_encoded_bytes().starts_with(b"EVERMINT_") {
-            command.env_remove(name);
-        }
-    }
     let log = tempfile::NamedTempFile::new().expect("a file");
     let process = Process::spawn(command, log.path());
     let status = process.ended(BOUND);

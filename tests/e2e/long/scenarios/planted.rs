@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use evermint_harness::launch;
 use evermint_harness::{Canary, Process, eventually, evermint, free_port};
 use evermint_issuer::{Client, Config, Issuer, Running};
 use evermint_proto::v1::bundles_client::BundlesClient;
@@ -137,9 +138,9 @@ fn serve(site: &Site) -> Process {
     let init = init.args(["cluster", "init", "--data-dir"]);
     let made = init.arg(site.path("data")).output();
     assert!(made.expect("evermint runs").status.success());
-    let mut command = Command::new(evermint());
+    let mut command = launch::replica(site.dir.path());
     command
-        .args(["serve", "--log-filter=trace", "--store-log-kib=8"])
+        .args(["--log-filter=trace", "--store-log-kib=8"])
         .arg(format!("--kek-file={}", site.path("kept/kek").display()))
         .arg(format!("--data-dir={}", site.path("data").display()))
         .arg(format!("--api-listen=127.0.0.1:{}", site.api))

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use evermint_harness::evermint;
+use evermint_harness::launch;
 
 const OPERATIONS: &str = include_str!("../../../../docs/guides/operations.md");
 const TRANSPORT: &str = include_str!("../../../../docs/guides/run-a-cluster.md");
@@ -79,7 +80,7 @@ fn run(script: &str, variables: &[(&str, &str)]) -> String {
     let dir = tempfile::tempdir().expect("a directory");
     let program = evermint().parent().expect("a program is in a directory");
     let path = std::env::var("PATH").expect("there is a PATH");
-    let output = Command::new("unshare")
+    let output = launch::isolate(&mut Command::new("unshare"), dir.path())
         .args(["--map-root-user", "--mount", "--net", "--pid", "--fork"])
         .args(["--kill-child", "timeout", "120", "sh", "-ec", script])
         .env("PATH", format!("{}:{path}", program.display()))

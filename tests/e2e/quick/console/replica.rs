@@ -5,6 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
+use evermint_harness::launch;
 use evermint_harness::{Process, eventually, evermint, free_port, keygen, unix_ms};
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, Method};
@@ -37,14 +38,9 @@ pub(super) fn serve(dir: &Path) -> (Command, Certificate) {
     std::fs::write(dir.join("cert"), made.cert.pem()).unwrap();
     std::fs::write(dir.join("key"), made.signing_key.serialize_pem()).unwrap();
     std::fs::write(dir.join("token"), ADMIN_TOKEN).unwrap();
-    let mut command = Command::new(evermint());
+    let mut command = launch::replica(dir);
     command.current_dir(dir);
-    command.args([
-        "serve",
-        "--insecure-loopback",
-        "--data-dir=data",
-        "--kek-file=kek",
-    ]);
+    command.args(["--insecure-loopback", "--data-dir=data", "--kek-file=kek"]);
     (command, Certificate::from_der(made.cert.der()).unwrap())
 }
 

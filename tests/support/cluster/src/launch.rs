@@ -86,11 +86,61 @@ impl Display for ReplicaConfig {
     }
 }
 
-/// Completes a command that ends with the program, so that it runs the replica of `config`.
+/// Replaces the metadata service of every cloud with a closed port on loopback.
+///
+/// Tests may run on a cloud VM. Without these variables, a replica whose guard is broken would fetch the real
+/// credentials of that machine.
+pub const METADATA_OVERRIDES: [(&str, &str); 4] = [
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
+    ("AZURE_POD_IDENTITY_AUTHORITY_HOST", "http://127.0.0.1:1"),
+    ("GCE_METADATA_HOST", "127.0.0.1:1"),
+    ("IBMCLOUD_CR_VPC_URL", "http://127.0.0.1:1"),
+];
+
+/// Prefixes of the inherited variables that lead to the settings or credentials of whoever runs the tests.
+const PERSONAL_PREFIXES: [&str; 9] = [
+    "AWS_",
+    "AZURE_",
+    "CLOUDSDK_",
+    "EVERMINT_",
+    "GCE_",
+    "GOOGLE_",
+    "IBMCLOUD_",
+    "IDENTITY_",
+    "XDG_",
+];
+
+/// Keeps a command away from the machine's cloud identity and the user's settings. `home` is a temporary directory.
+///
+/// Every test calls this for a command that can start a replica, usually through [`serve`] or [`replica`]. A test that
+/// has a mock of a metadata service sets its variable afterwards.
+pub fn isolate<'c>(command: &'c mut Command, home: &Path) -> &'c mut Command {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if PERSONAL_PREFIXES
+            .iter()
+            .any(|prefix| text.starts_with(prefix))
+        {
+            command.env_remove(&name);
+        }
+    }
+
+    command.envs(METADATA_OVERRIDES).env("HOME", home)
+}
+
+/// An [isolated](isolate) `evermint serve`, for a test that gives its settings as flags.
+pub fn replica(home: &Path) -> Command {
+    let mut command = Command::new(crate::binary::evermint());
+    isolate(&mut command, home).arg("serve");
+    command
+}
+
+/// Completes a command that ends with the program, so that it runs the replica of `config`. The replica is
+/// [isolated](isolate), with the directory of `config` as its home.
 pub fn serve<'c>(command: &'c mut Command, config: &Path) -> &'c mut Command {
-    without_settings(command)
-        .arg("serve")
-        .arg("--config")
+    let home = config.parent().expect("a file is in a directory");
+    isolate(command, home)
+        .args(["serve", "--config"])
         .arg(config)
 }
 
