@@ -192,7 +192,7 @@ impl Journal {
         if is_first {
             // Writes all entries that have arrived when the previous file is complete.
             let journal = Arc::clone(self);
-            tokio::task::spawn_blocking(move || journal.write_file());
+            evermint_runtime::on_disk(move || journal.write_file());
         }
         match wait.await {
             Ok(written) => written.map_err(io::Error::other),
@@ -342,7 +342,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
-    match tokio::task::spawn_blocking(work).await {
+    match evermint_runtime::on_disk(work).await {
         Ok(result) => result,
         Err(_) => Err(io::Error::other("the journal's thread was aborted")),
     }

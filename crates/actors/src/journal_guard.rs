@@ -11,6 +11,9 @@ use std::path::{Path, PathBuf};
 use evermint_core::id::SessionId;
 use xxhash_rust::xxh3::xxh3_64;
 
+/// The length of the file: a session and a digest.
+const GUARD_BYTES: u64 = 24;
+
 /// The guard of the running session.
 #[derive(Debug)]
 pub(crate) struct JournalGuard {
@@ -28,11 +31,15 @@ impl JournalGuard {
 
     /// Replaces the guard durably, so that the last session's journal is judged only once.
     pub(crate) fn create(dir: &Path, session: SessionId, digest: u64) -> io::Result<Self> {
-        let guard = Self {
-            file: File::create(path(dir))?,
-            session,
-        };
+        // Overwriting in place also works on a full disk.
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path(dir))?;
+        let guard = Self { file, session };
         guard.write(digest)?;
+        guard.file.set_len(GUARD_BYTES)?;
         guard.file.sync_all()?;
         Ok(guard)
     }

@@ -115,7 +115,11 @@ impl ClockCorrection {
     }
 }
 
-/// The wall clock of another machine, from the readings in its messages.
+/// A reading of another machine's clock counts only if it is the response to a request, and arrives within this time. The
+/// receiver of a one-way message cannot tell a delay from a clock that is behind.
+pub const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+
+/// The wall clock of another machine, from readings with a [bounded round trip](ROUND_TRIP_MAX).
 ///
 /// A message that was delayed makes the clock look behind, and never ahead. So the latest of the recent readings counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -67,6 +67,20 @@ pub enum Error {
         "this replica is also running at {0}, so one of the two data directories is a copy; start this one with an empty data directory, and it joins as a new replica"
     )]
     Cloned(String),
+    /// Decide which history to keep.
+    #[error(
+        "the history of this replica conflicts with that of {others}, probably because a disk was restored from an older \
+         snapshot. This replica has stopped and kept its files. {comparison}. To continue with the others, move this data \
+         directory away and start the replica with an empty one. To continue with this copy instead, stop all replicas \
+         and run `evermint cluster recover` on this data directory. See \"Conflicting histories\" in \
+         docs/guides/troubleshooting.md"
+    )]
+    Forked {
+        /// The replicas with the other history.
+        others: String,
+        /// Which copy is newer, and what each one has.
+        comparison: String,
+    },
     /// Create a new cluster from a standby.
     #[error(
         "the only voter lacks committed changes that a standby has, so its disk was set back; stop the standby, and run `evermint cluster recover` on the standby's data directory"
@@ -120,6 +134,17 @@ impl Error {
         let what = what.into();
         move |source| Self::Io { what, source }
     }
+}
+
+/// Names replicas in a message, as in "replica 1" or "replicas 2, 3".
+pub(crate) fn replica_list(replicas: impl IntoIterator<Item = ReplicaId>) -> String {
+    let ids: Vec<String> = replicas.into_iter().map(|id| id.to_string()).collect();
+    let noun = if ids.len() == 1 {
+        "replica"
+    } else {
+        "replicas"
+    };
+    format!("{noun} {}", ids.join(", "))
 }
 
 impl From<evermint_tls::Error> for Error {

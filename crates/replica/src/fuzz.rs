@@ -76,6 +76,7 @@ fn fuzz_a_message_of_a_peer_is_taken_or_refused() {
     });
     let append = wire::AppendRequest {
         acknowledged: None,
+        history: Bytes::new(),
         lease: Some(wire::Lease::default()),
         envelope: Some(wire::Envelope {
             cluster: Bytes::from_static(&[7; 16]),

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, watch};
 use uuid::Uuid;
 
 use crate::config::{Config, RaftTiming};
+use crate::error::Error;
 use crate::membership::refused::RefusedJoins;
 use crate::mutex::lock;
 use crate::network::leases::{LeaderId, LeaseBook};
@@ -154,6 +155,12 @@ impl Local {
         self.purged.fetch_max(position.0, Ordering::Relaxed);
     }
 
+    /// Tells the process to exit with `error`, and accepts no more writes.
+    pub(crate) fn stop(&self, error: &Error) {
+        self.batcher.close();
+        self.fatal.get_or_init(|| error.to_string());
+    }
+
     /// The report of this replica about itself.
     pub(crate) fn report(&self) -> HeartbeatReport {
         HeartbeatReport {
@@ -220,9 +227,9 @@ impl Local {
 
     /// Records the leader of a message, if the ballot is that of another replica that was elected.
     pub(crate) fn announce(&self, ballot: wire::Ballot) {
-        if ballot.committed && ballot.candidate != self.me.replica.0 {
-            self.leases
-                .announce((ballot.term, ReplicaId(ballot.candidate)));
+        let leader = ReplicaId(ballot.candidate);
+        if ballot.committed && leader != self.me.replica && !self.trust.is_forked(leader) {
+            self.leases.announce((ballot.term, leader));
         }
     }
 

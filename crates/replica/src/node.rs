@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
@@ -19,13 +19,14 @@ use evermint_protocol::progress::Impairment;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use openraft::async_runtime::WatchReceiver as _;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
-use tonic::transport::server::TcpIncoming;
 
 use crate::config::Config;
 use crate::error::Error;
 use crate::local::{Local, raise};
+use crate::membership::survey::{START_TIMEOUT, Survey};
 use crate::membership::{
     certificates, drain, join, members, progress, refused_audit, rejoin, upgrade,
 };
@@ -37,6 +38,7 @@ use crate::network::peers::PeerClients;
 use crate::network::raft::Network;
 use crate::network::security::Security;
 use crate::network::server::ServerState;
+use crate::network::transport::Listener;
 use crate::network::{heartbeat, search, server, settle};
 use crate::raft::instance::{self, Raft};
 use crate::raft::{leader_tasks, leadership, propose};
@@ -95,12 +97,7 @@ impl Node {
         let clock = SharedClock::new(config.clock.clone());
         let disk = DataDir::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
         let security = Security::new(&config, &disk.identity)?;
-        let incoming = TcpIncoming::bind(config.listen)
-            .map_err(Error::io(format!("listen on {}", config.listen)))?
-            .with_nodelay(Some(true));
-        let listen = incoming
-            .local_addr()
-            .map_err(Error::io("read the address listened on"))?;
+        let (incoming, listen) = Listener::bind(config.listen)?;
         let peer_address = config
             .peer_address
             .clone()
@@ -147,19 +144,31 @@ impl Node {
             built_in.set_member(me, &views.state())?;
         }
         peers.set_member(me);
-        let peer_status = PeerStatus::new(me, peer_address.clone(), clock.clone(), views.clone());
+        let peer_status = PeerStatus::new(
+            me,
+            peer_address.clone(),
+            clock.clone(),
+            views.clone(),
+            &config.timing,
+        );
         let peer_status = Arc::new(peer_status);
         let leases = Arc::new(LeaseBook::new(clock.clone(), views.clone()));
         let trust = DiskTrust::new(&config.data_dir, &disk)?;
-        let survey = rejoin::Survey {
-            me: me.replica,
+        let survey = Survey {
+            me,
+            timeout: START_TIMEOUT,
             peers: &peers,
             peer_status: &peer_status,
             trust: &trust,
         };
-        survey.before_start(&views.state()).await?;
+        let mut configured = config.peers.clone();
+        configured.retain(|address| *address != peer_address);
+        let voters = members::voters(&disk.machine.membership);
+        rejoin::before_start(&survey, &views.state(), &voters, &configured).await?;
+
         let network = Network {
             log: disk.log.reader.clone(),
+            views: views.clone(),
             progress: Arc::default(),
             leases: leases.clone(),
             peers: peers.clone(),
@@ -213,6 +222,12 @@ impl Node {
         let taken = state.local.set(local.clone());
         debug_assert!(taken.is_ok(), "set once");
         node.spawn(leadership::send_heartbeats(local.clone()));
+        node.spawn(rejoin::run(
+            local.clone(),
+            node.0.peer_address.clone(),
+            configured,
+        ));
+        node.spawn(progress::run(local.clone()));
         join::bootstrap_if_first(&local, &config, &identity, &node.0.peer_address).await?;
         if let Security::BuiltIn(built_in) = security {
             if identity.is_first_replica() {
@@ -221,9 +236,7 @@ impl Node {
             node.spawn(certificates::run_renewal(built_in, local.clone()));
         }
         node.spawn(heartbeat::run(local.clone()));
-        node.spawn(rejoin::run(local.clone(), node.0.peer_address.clone()));
         node.spawn(settle::run(local.clone()));
-        node.spawn(progress::run(local.clone()));
         node.spawn(progress::probe_disk(local.clone(), config.data_dir.clone()));
         node.spawn(leader_tasks::run(local.clone()));
         node.spawn(members::run(local.clone()));
@@ -510,7 +523,7 @@ impl StateView for Node {
     }
 
     fn wants_traffic(&self) -> bool {
-        !self.impairment().is_some_and(Impairment::is_failure)
+        progress::wants_traffic(&self.0.local)
     }
 
     fn started_with(&self, ticket: TicketId) -> bool {

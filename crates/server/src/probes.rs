@@ -150,7 +150,7 @@ async fn metrics(State(replica): ObservedReplica) -> Response {
 }
 
 impl Observed {
-    /// Whether the replica makes progress and serves tokens, as the health service of the API.
+    /// Whether the replica should get requests for tokens. The health service of the API gives the same answer.
     pub(crate) fn serves(&self) -> Result<(), String> {
         if self.stop.is_cancelled() {
             return Err("stopping".to_owned());
@@ -158,10 +158,8 @@ impl Observed {
         if self.node.state().meta.settings.is_none() {
             return Err("the cluster has not started yet".to_owned());
         }
-        if let Some(problem) = self
-            .node
-            .impairment()
-            .filter(|problem| problem.is_failure())
+        if let Some(problem) = self.node.impairment()
+            && !self.node.wants_traffic()
         {
             return Err(format!("this replica makes no progress: {problem}"));
         }
@@ -188,6 +186,16 @@ impl Observed {
 
     /// Whether the cluster accepts writes, as far as this replica knows.
     fn writes(&self) -> Result<(), String> {
+        if let Some(problem) = self
+            .node
+            .impairment()
+            .filter(|problem| problem.is_failure())
+        {
+            return Err(format!(
+                "this replica serves tokens, but makes no progress: {problem}"
+            ));
+        }
+
         let raft = self.raft.borrow();
         match (raft.leader, raft.tolerated_failures) {
             (Some(_), Some(_)) => Ok(()),

@@ -40,6 +40,15 @@ pub struct History {
     lineage: Lineage,
 }
 
+/// The point at which one history parted from another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Fork {
+    /// The newest position that both have in common.
+    pub last_common: Position,
+    /// Whether this history was there first. The other one then continued from an older copy of it.
+    pub is_original: bool,
+}
+
 /// Notes who wrote the log entry that is applied next. Call it before each entry with commands.
 pub fn record(state: &mut State, writer: Tenure) {
     if !state.has(Feature::Lineage) {
@@ -80,6 +89,24 @@ impl History {
             (Some(ours), Some(theirs)) => ours != theirs,
             _ => false,
         }
+    }
+
+    /// Finds the point at which two [conflicting](Self::conflicts_with) histories parted.
+    pub fn fork_from(&self, other: &Self) -> Option<Fork> {
+        if !self.conflicts_with(other) {
+            return None;
+        }
+
+        let leader_changes = self.lineage.0.keys().chain(other.lineage.0.keys());
+        let differences = leader_changes.filter_map(|position| {
+            let ours = self.writer_of(*position)?.1;
+            let theirs = other.writer_of(*position)?.1;
+            (ours != theirs).then(|| Fork {
+                last_common: Position(position.0.saturating_sub(1)),
+                is_original: ours.began_at < theirs.began_at,
+            })
+        });
+        differences.min_by_key(|fork| fork.last_common)
     }
 
     fn writer_of(&self, position: Position) -> Option<(&Position, &Tenure)> {
@@ -129,6 +156,21 @@ mod tests {
             assert_eq!(cluster.conflicts_with(&other), is_fork, "{what}");
             assert_eq!(other.conflicts_with(&cluster), is_fork, "{what}");
         }
+    }
+
+    #[test]
+    fn the_restored_side_is_not_the_original_however_long_it_has_run() {
+        let cluster = history(LEVEL_5, &[(1, 100, 5), (2, 200, 5)]);
+        let restored = history(LEVEL_5, &[(1, 100, 3), (2, 900, 50)]);
+
+        let fork = |is_original| {
+            Some(Fork {
+                last_common: Position(3),
+                is_original,
+            })
+        };
+        assert_eq!(cluster.fork_from(&restored), fork(true));
+        assert_eq!(restored.fork_from(&cluster), fork(false));
     }
 
     #[test]

@@ -206,6 +206,10 @@ pub(crate) async fn bootstrap_if_first(
     let stopped = |e: &dyn std::fmt::Display| Error::Stopped(e.to_string());
     let bootstrap = config.bootstrap.as_ref();
     let initialized = local.raft.is_initialized().await.map_err(|e| stopped(&e))?;
+    // A copy from before the first start must not begin the cluster again. It catches up with the peers instead.
+    if !local.trust.may_vote(local.trust.log.last().map(Into::into)) {
+        return Ok(());
+    }
     if !initialized {
         bootstrap.ok_or_else(interrupted_bootstrap)?;
         let me = Peer::new(peer_address);

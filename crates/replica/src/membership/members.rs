@@ -32,10 +32,9 @@ const STEP_DEADLINE: Duration = Duration::from_secs(10);
 
 fn membership(metrics: &Metrics) -> Membership {
     let membership = metrics.membership_config.membership();
-    let ids = |ids: &BTreeSet<u64>| ids.iter().copied().map(ReplicaId).collect();
     let nodes = membership.nodes();
     Membership {
-        voters: membership.get_joint_config().iter().map(ids).collect(),
+        voters: voter_sets(&metrics.membership_config),
         nodes: nodes
             .map(|(id, n)| (ReplicaId(*id), n.address.clone()))
             .collect(),
@@ -198,6 +197,13 @@ pub(crate) async fn vote_removed(local: &Local, replica: ReplicaId) -> Result<()
 pub(crate) fn voters(membership: &StoredMembership) -> BTreeSet<ReplicaId> {
     let voters = membership.membership().voter_ids();
     voters.map(ReplicaId).collect()
+}
+
+/// The sets of voters of which a quorum needs a majority each. There are two while the voters change.
+pub(crate) fn voter_sets(membership: &StoredMembership) -> Vec<BTreeSet<ReplicaId>> {
+    let sets = membership.membership().get_joint_config().iter();
+    sets.map(|ids| ids.iter().copied().map(ReplicaId).collect())
+        .collect()
 }
 
 /// Describes the problem of each missing replica.

@@ -2,6 +2,7 @@
 
 pub(crate) mod certificates;
 pub(crate) mod drain;
+pub(crate) mod fork;
 pub(crate) mod join;
 pub(crate) mod join_limiter;
 pub(crate) mod members;
@@ -9,4 +10,5 @@ pub(crate) mod progress;
 pub(crate) mod refused;
 pub(crate) mod refused_audit;
 pub(crate) mod rejoin;
+pub(crate) mod survey;
 pub(crate) mod upgrade;

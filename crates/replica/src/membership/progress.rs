@@ -9,11 +9,13 @@ use std::time::Duration;
 use evermint_core::id::ReplicaId;
 use evermint_core::time::MonoMs;
 use evermint_protocol::progress::{Follower, Impairment, PROBE_INTERVAL, STALL, successor};
+use evermint_protocol::voters::majority;
 use tokio::time::sleep;
 
 use crate::local::Local;
 use crate::membership::members;
 use crate::mutex::lock;
+use crate::raft::instance::membership;
 use crate::raft::leadership;
 use crate::storage::probe;
 
@@ -29,8 +31,8 @@ pub(crate) async fn probe_disk(local: Arc<Local>, data_dir: PathBuf) {
     loop {
         sleep(PROBE_INTERVAL).await;
         let (disk, clock, path) = (local.disk.clone(), local.clock.clone(), data_dir.clone());
-        let probe = tokio::task::spawn_blocking(move || {
-            lock(&disk).begin(clock.mono());
+        lock(&disk).begin(clock.mono());
+        let probe = evermint_runtime::on_disk(move || {
             let synced = probe::test(&path, clock.mono());
             match &synced {
                 Err(error) if probe::is_full(error) => lock(&disk).end_full(),
@@ -62,6 +64,8 @@ pub(crate) async fn run(local: Arc<Local>) {
         }
         let is_early = impairment == Some(Impairment::DiskCrawls)
             && local.clock.boot().since(since) < CRAWL_WAIT;
+        local.batcher.set_full_disks(full_disks(&local));
+
         // A candidate that cannot store its vote, or that nobody can connect to, only delays the others.
         let may_lead = !local.disk_hangs_now() && !is_bypassed(&local) && local.trust.is_complete();
         local.raft.runtime_config().elect(may_lead);
@@ -70,6 +74,46 @@ pub(crate) async fn run(local: Arc<Local>) {
             leadership::hand_over(&local, next).await;
         }
     }
+}
+
+/// The voters whose disks are full, if the remaining ones are no majority.
+fn full_disks(local: &Local) -> Vec<ReplicaId> {
+    let is_full = |voter: &ReplicaId| {
+        let impairment = if *voter == local.me.replica {
+            local.impairment()
+        } else {
+            local.peer_status.impairment(*voter)
+        };
+        impairment == Some(Impairment::DiskFull)
+    };
+
+    let voters = members::voters(&membership(&local.raft));
+    let full: Vec<ReplicaId> = voters.iter().copied().filter(is_full).collect();
+    if voters.len() - full.len() >= majority(voters.len()) {
+        return Vec::new();
+    }
+    full
+}
+
+/// Whether load balancers should send requests to this replica.
+///
+/// A replica whose disk has failed can still serve the tokens that it has. It asks to be avoided only while another
+/// replica is healthy: equal volumes fill up together, and no replica would be left.
+pub(crate) fn wants_traffic(local: &Local) -> bool {
+    if !local.impairment().is_some_and(Impairment::is_failure) {
+        return true;
+    }
+    if local.is_behind() || local.trust.has_lost_data() {
+        return false;
+    }
+
+    let now = local.clock.boot();
+    let mut is_healthy = local.peer_status.each(|report| {
+        now.since(report.at) <= local.patience()
+            && !report.impairment.is_some_and(Impairment::is_failure)
+    });
+    is_healthy.remove(&local.me.replica);
+    !is_healthy.into_values().any(|is_healthy| is_healthy)
 }
 
 /// Notices committed entries that are not applied. `waiting` is the applied index and since when it stands still.

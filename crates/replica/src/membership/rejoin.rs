@@ -1,5 +1,7 @@
-//! Compares a replica's disk with what the others know: finds copies of a running replica and disks that were set back,
-//! and restores lost data from the leader.
+//! Acts on what the other replicas know about this one. It detects a disk that was restored from an older snapshot and a
+//! copy of a running replica, and it fetches lost data from the leader.
+//!
+//! Repair only adds data. A replica that is merely behind catches up, and one with a [fork] stops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,115 +9,229 @@ use std::time::Duration;
 
 use evermint_core::id::ReplicaId;
 use evermint_core::state::State;
-use evermint_proto::replica::v1 as wire;
-use futures::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::error::Error;
+use crate::error::{Error, replica_list};
 use crate::local::Local;
-use crate::membership::members;
-use crate::network::peer_status::PeerStatus;
-use crate::network::peers::{PeerClients, TrafficClass};
+use crate::membership::survey::{Findings, Survey};
+use crate::membership::{fork, members};
 use crate::raft::instance::membership;
-use crate::raft::stored::from_wire;
 use crate::raft::{Vote, propose};
 use crate::storage::trust::DiskTrust;
 
-/// Interval between checks.
+/// Interval between the checks that need no messages.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Time for an answer of another replica. A start waits this long for one that is cut off.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// Interval between surveys while this replica may have the wrong history, and at all other times.
+const URGENT_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+const SURVEY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Questions to other replicas, which need no running Raft.
-pub(crate) struct Survey<'a> {
-    pub(crate) me: ReplicaId,
-    pub(crate) peers: &'a PeerClients,
-    pub(crate) peer_status: &'a PeerStatus,
-    pub(crate) trust: &'a DiskTrust,
-}
+/// How long the only voter waits after a restart for peers that do not respond, before it leads without them.
+const PEER_WAIT: Duration = Duration::from_secs(3);
 
-impl Survey<'_> {
-    /// Asks before this process answers as the replica, and so before the others send it the original's messages.
-    ///
-    /// # Errors
-    /// [`Error::Cloned`] if another process does.
-    pub(crate) async fn before_start(&self, state: &State) -> Result<(), Error> {
-        let mut addresses = self.ask_others(state).await;
-        addresses.extend(self.peer_status.address(self.me));
-        for address in addresses {
-            if self.ask(self.me, &address).await.is_some() {
-                return Err(Error::Cloned(address));
-            }
+/// Compares the disk with the peers before this process responds as the replica, votes or leads.
+///
+/// # Errors
+/// [`Error::Cloned`] if another process runs as this replica, and [`Error::Forked`] if its history has lost.
+pub(crate) async fn before_start(
+    survey: &Survey<'_>,
+    state: &State,
+    voters: &BTreeSet<ReplicaId>,
+    configured: &[String],
+) -> Result<(), Error> {
+    let me = survey.me.replica;
+    let findings = survey.run(state, configured).await;
+
+    let known_as = findings
+        .histories
+        .values()
+        .map(|peer| peer.our_address.clone());
+    let addresses: BTreeSet<String> = known_as.chain(survey.peer_status.address(me)).collect();
+    for address in addresses {
+        if !address.is_empty() && survey.log_end(me, &address).await.is_some() {
+            return Err(Error::Cloned(address));
         }
-        Ok(())
     }
 
-    /// Learns what is committed. Returns the addresses at which the others know this replica.
-    async fn ask_others(&self, state: &State) -> BTreeSet<String> {
-        let mut asked = Vec::new();
-        for id in state.replicas.keys().copied().filter(|id| *id != self.me) {
-            asked.push(async move {
-                let end = self.ask(id, &self.peer_status.address(id)?).await?;
-                self.trust.learn_committed(end.committed.map(from_wire));
-                Some(end.caller_address).filter(|address| !address.is_empty())
-            });
-        }
-        join_all(asked).await.into_iter().flatten().collect()
-    }
+    fork::check(state, voters, survey.trust.log.committed(), &findings)?;
+    survey.trust.set_forked(fork::opponents(&findings));
+    learn_committed(survey.trust, &findings);
 
-    async fn ask(&self, replica: ReplicaId, address: &str) -> Option<wire::LogEnd> {
-        let mut envelope = self.peer_status.envelope(replica);
-        envelope.as_mut()?.address.clear();
-        let mut client = self
-            .peers
-            .client(replica, address, TrafficClass::Bulk)
-            .ok()?;
-        let asked = client.get_log_end(wire::ReadIndexRequest { envelope });
-        Some(
-            timeout(ANSWER_TIMEOUT, asked)
-                .await
-                .ok()?
-                .ok()?
-                .into_inner(),
-        )
-    }
+    // With several voters, the election is another comparison. The only voter elects itself.
+    let is_unsure = findings.is_incomplete || !findings.strangers.is_empty();
+    survey
+        .trust
+        .set_awaits_peers(is_only_voter(me, voters) && is_unsure);
+    Ok(())
 }
 
 /// Keeps comparing for the replica at `address`, and stops it if it must not go on.
-pub(crate) async fn run(local: Arc<Local>, address: String) {
-    let me = local.me.replica;
-    let survey = Survey {
-        me,
-        peers: &local.peers,
-        peer_status: &local.peer_status,
-        trust: &local.trust,
+pub(crate) async fn run(local: Arc<Local>, address: String, configured: Vec<String>) {
+    let error = tokio::select! {
+        error = watch_histories(&local, &configured) => error,
+        error = watch_own_disk(&local, &address) => error,
     };
-    let error = loop {
-        sleep(POLL_INTERVAL).await;
+    local.stop(&error);
+}
+
+/// Whether `leader` has confirmed that it has the same history. Only such a leader can tell this replica to stop.
+pub(crate) async fn shares_history(local: &Local, leader: ReplicaId) -> bool {
+    let Some(address) = local.address(leader) else {
+        return false;
+    };
+    let peer = Survey::of(local)
+        .history(&local.views.state(), leader, &address)
+        .await;
+    peer.is_some_and(|peer| !peer.conflicts)
+}
+
+async fn watch_histories(local: &Local, configured: &[String]) -> Error {
+    let started = Instant::now();
+    let mut findings = Findings::default();
+    loop {
+        wait_for_next_survey(local, &findings).await;
         let state = local.views.state();
-        if local.trust.has_lost_data() {
-            restore(&local, &survey).await;
-        } else if local.staleness().is_none() {
-            // Replicas that start together could not answer each other.
-            survey.ask_others(&state).await;
-            if !local.trust.is_complete()
-                && members::voters(&membership(&local.raft)) == BTreeSet::from([me])
-                && local.without_leader() > local.patience()
-            {
-                break Error::SetBack;
-            }
+        findings = Survey::of(local).run(&state, configured).await;
+
+        let voters = members::voters(&membership(&local.raft));
+        if let Err(error) = fork::check(&state, &voters, local.trust.log.committed(), &findings) {
+            return error;
         }
-        // A copy has started while this process was paused or cut off, and has taken its place.
-        if let Some(other) = state.replicas.get(&me).map(|r| &r.peer_address)
-            && *other != address
-            && let Some(end) = survey.ask(me, other).await
+        ignore_opponents(local, &findings);
+
+        // Once a replica has caught up with a leader, the rules of Raft are enough.
+        if local.staleness().is_some() {
+            local.trust.set_awaits_peers(false);
+            continue;
+        }
+        learn_committed(&local.trust, &findings);
+        if !is_only_voter(local.me.replica, &voters) {
+            local.trust.set_awaits_peers(false);
+        } else if let Err(error) = check_only_voter(local, &findings, started.elapsed()) {
+            return error;
+        }
+    }
+}
+
+async fn wait_for_next_survey(local: &Local, last: &Findings) {
+    let began = Instant::now();
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if timeout(Duration::ZERO, local.trust.suspicion.notified())
+            .await
+            .is_ok()
+        {
+            return;
+        }
+
+        // Replicas that start together could not respond to each other.
+        if local.staleness().is_none() && local.awake_for() < PEER_WAIT {
+            return;
+        }
+
+        let leads_unchecked = last.is_incomplete
+            && is_only_voter(local.me.replica, &members::voters(&membership(&local.raft)));
+        let is_out_of_contact = local
+            .staleness()
+            .is_none_or(|staleness| staleness > URGENT_SURVEY_INTERVAL);
+        let is_urgent = leads_unchecked || is_out_of_contact || !fork::opponents(last).is_empty();
+        let interval = if is_urgent {
+            URGENT_SURVEY_INTERVAL
+        } else {
+            SURVEY_INTERVAL
+        };
+        if began.elapsed() >= interval {
+            return;
+        }
+    }
+}
+
+/// Cuts this replica off from the peers that have another history.
+fn ignore_opponents(local: &Local, findings: &Findings) {
+    let opponents = fork::opponents(findings);
+    for replica in &opponents {
+        if !local.trust.is_forked(*replica) {
+            tracing::error!(%replica, "ignoring a replica whose history conflicts with this one");
+        }
+    }
+
+    local.trust.set_forked(opponents.clone());
+    for replica in opponents {
+        local.leases.retract(replica);
+    }
+}
+
+/// Decides whether a replica whose disk lists it as the only voter may elect itself.
+fn check_only_voter(
+    local: &Local,
+    findings: &Findings,
+    running_for: Duration,
+) -> Result<(), Error> {
+    let is_early = running_for < PEER_WAIT;
+    let awaits_peers = !findings.strangers.is_empty() || (findings.is_incomplete && is_early);
+    local.trust.set_awaits_peers(awaits_peers);
+    if is_early || local.trust.is_complete() || local.without_leader() <= local.patience() {
+        return Ok(());
+    }
+
+    // A standby has newer data. No leader can send them, unless the cluster has got more voters since.
+    let knows_other_voters =
+        |voters: &BTreeSet<ReplicaId>| voters.iter().any(|id| *id != local.me.replica);
+    let has_grown = findings
+        .histories
+        .values()
+        .any(|peer| knows_other_voters(&peer.voters));
+    if !awaits_peers && !has_grown && !findings.histories.is_empty() && !local.trust.has_lost_data()
+    {
+        return Err(Error::SetBack);
+    }
+
+    let peers = replica_list(
+        findings
+            .histories
+            .keys()
+            .chain(&findings.strangers)
+            .copied(),
+    );
+    tracing::warn!(
+        peers,
+        "this data directory is older than the cluster, so the replica does not lead; start the other replicas, \
+         and if it does not catch up then, start it with an empty data directory"
+    );
+    Ok(())
+}
+
+fn is_only_voter(me: ReplicaId, voters: &BTreeSet<ReplicaId>) -> bool {
+    voters.len() == 1 && voters.contains(&me)
+}
+
+/// Keeps this replica from leading with less than its peers have committed, and from voting for such a candidate.
+fn learn_committed(trust: &DiskTrust, findings: &Findings) {
+    for peer in findings.histories.values().filter(|peer| !peer.conflicts) {
+        trust.learn_committed(peer.committed);
+    }
+}
+
+/// Restores lost data, and returns if a copy of this replica has taken its place.
+async fn watch_own_disk(local: &Local, address: &str) -> Error {
+    let me = local.me.replica;
+    let survey = Survey::of(local);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        if local.trust.has_lost_data() {
+            restore(local, &survey).await;
+        }
+
+        // The copy has started while this process was paused or cut off.
+        let state = local.views.state();
+        if let Some(registered) = state.replicas.get(&me).map(|replica| &replica.peer_address)
+            && registered != address
+            && let Some(end) = survey.log_end(me, registered).await
             && end.session != local.short_session()
         {
-            break Error::Cloned(other.clone());
+            return Error::Cloned(registered.clone());
         }
-    };
-    local.fatal.get_or_init(|| error.to_string());
+    }
 }
 
 /// One attempt to get back what was lost.
@@ -128,7 +244,7 @@ async fn restore(local: &Local, survey: &Survey<'_>) -> Option<()> {
         return None;
     }
     let (term, leader) = local.leader_id()?;
-    let end = survey.ask(leader, &local.address(leader)?).await?;
+    let end = survey.log_end(leader, &local.address(leader)?).await?;
     local.trust.follow(Vote::new_committed(term, leader.0));
     let applied = local.views.applied_index(end.next_index.saturating_sub(1));
     timeout(local.timing.propose, applied).await.ok()??;

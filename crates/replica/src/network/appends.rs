@@ -3,7 +3,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use evermint_core::encoding::encode;
 use evermint_core::id::ReplicaId;
+use evermint_core::lineage::History;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::append_response::Result as Appended;
 use futures::stream::{self, BoxStream, StreamExt as _};
@@ -25,6 +27,7 @@ use crate::raft::stored::{
 use crate::raft::{LogId, Metrics, TypeConfig, Vote};
 use crate::storage::activity::DiskActivity;
 use crate::storage::log::{LogReader, has_gap};
+use crate::storage::view::Views;
 
 /// Timeout of an append, which a slow disk or connection may delay.
 pub(crate) const APPEND_DEADLINE: Duration = Duration::from_secs(5);
@@ -51,6 +54,7 @@ pub(crate) struct AppendLink {
     pub(crate) leases: Arc<LeaseBook>,
     pub(crate) disk: DiskActivity,
     pub(crate) log: LogReader,
+    pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
     /// Time after which a leader whose disk does not answer stops sending.
     pub(crate) disk_timeout: Duration,
@@ -106,7 +110,6 @@ impl AppendLink {
         &self,
         response: wire::AppendResponse,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Status> {
-        self.peer_status.set_wall(self.to, response.wall_ms);
         self.leases.answered(self.to, response.receipt);
         match response.result {
             Some(Appended::Stored(_)) => Ok(AppendEntriesResponse::Success),
@@ -169,11 +172,18 @@ async fn send_all(
     sent: mpsc::Sender<Result<Range, Status>>,
 ) {
     let mut input = input.take_until(Box::pin(sleep(STREAM_AGE)));
+    let mut is_first = true;
     while let Some(append) = input.next().await {
-        let message = match link.encode(&append) {
+        let mut message = match link.encode(&append) {
             Ok(message) => message,
             Err(status) => return drop(sent.send(Err(status)).await),
         };
+        // A stream goes to one process, so one comparison of the histories is enough.
+        if is_first {
+            is_first = false;
+            message.history = encode(&History::of(&link.views.state())).into();
+        }
+
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
         if sent.send(Ok((previous, last))).await.is_err() || requests.send(message).await.is_err() {

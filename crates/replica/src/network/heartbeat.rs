@@ -19,7 +19,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::error::Error;
 use crate::local::{Local, raise};
-use crate::membership::{members, progress};
+use crate::membership::{members, progress, rejoin};
 use crate::mutex::lock;
 use crate::network::peer_status::{
     BackupStatus, HeartbeatReport, health_from_wire, health_to_wire, impairment_from_wire,
@@ -27,6 +27,7 @@ use crate::network::peer_status::{
 };
 use crate::network::peers::TrafficClass;
 use crate::raft::digests::{Differs, StateDigest};
+use crate::raft::instance::membership;
 
 /// Interval of [`Local::tick`].
 const TICK: Duration = Duration::from_millis(100);
@@ -102,6 +103,10 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
             .heartbeat(leader, local.session, eligible, now);
         return Ok(());
     }
+    if local.trust.is_forked(leader) {
+        return Ok(());
+    }
+
     let asked = local.clock.boot();
     let mut client = local.client(leader)?;
     let response = client.beat(request(local, leader)).await;
@@ -110,6 +115,9 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
     let leader_status = match response.result {
         Some(HeartbeatResult::LeaderStatus(leader_status)) => leader_status,
         Some(HeartbeatResult::NotMember(_)) => {
+            if !rejoin::shares_history(local, leader).await {
+                return Ok(());
+            }
             if !local.removed.swap(true, Ordering::Relaxed) {
                 tracing::error!(replica = %local.me.replica, "was removed from the cluster");
             }
@@ -119,13 +127,15 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
     };
     local.removed.store(false, Ordering::Relaxed);
     if leader_status.differs {
-        stop_diverged(local);
+        if rejoin::shares_history(local, leader).await {
+            stop_diverged(local);
+        }
         return Ok(());
     }
     let pushed = local.clock.synchronize(UnixMs(leader_status.clock_ms));
     local.views.clock_pushed(pushed);
     raise(&local.erase_up_to, Position(leader_status.erase_up_to));
-    local.peer_status.set_reports(leader_status.reports);
+    local.peer_status.set_reports(leader_status.reports, asked);
     local
         .peer_status
         .set_health(health_from_wire(leader_status.replica_health));
@@ -244,13 +254,11 @@ fn differs(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> 
         index: request.digest_index,
         sum: request.digest,
     };
-    let now = local.clock.boot();
-    let reports = local.peer_status.each(|report| now.since(report.at));
-    let others = reports.into_iter().filter(|(other, age)| {
-        *age <= local.timing.lost_after && *other != from && *other != local.me.replica
-    });
-    let others: Vec<ReplicaId> = others.map(|(other, _)| other).collect();
-    let verdict = local.views.digests().compare(from, theirs, &others);
+    let voters = members::voter_sets(&membership(&local.raft));
+    let verdict = local
+        .views
+        .digests()
+        .compare(local.me.replica, from, theirs, &voters);
     match verdict {
         None => false,
         Some(Differs::Sender) => {
@@ -265,9 +273,10 @@ fn differs(local: &Local, from: ReplicaId, request: &wire::HeartbeatRequest) -> 
 }
 
 fn stop_diverged(local: &Local) {
-    if local.fatal.set(Error::Differs.to_string()).is_ok() {
+    if local.fatal.get().is_none() {
         tracing::error!(replica = %local.me.replica, "{}", Error::Differs);
     }
+    local.stop(&Error::Differs);
 }
 
 /// Whether a replica may own shards: it votes or has caught up, makes progress, and is not about to stop or to be removed.

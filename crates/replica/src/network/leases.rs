@@ -77,6 +77,12 @@ impl LeaseBook {
             .send_modify(|known| *known = Some(leader).max(*known));
     }
 
+    /// Forgets that `replica` was elected, because it leads another history.
+    pub(crate) fn retract(&self, replica: ReplicaId) {
+        self.announced
+            .send_if_modified(|known| known.take_if(|(_, leader)| *leader == replica).is_some());
+    }
+
     pub(crate) fn announced(&self) -> Option<LeaderId> {
         *self.announced.borrow()
     }

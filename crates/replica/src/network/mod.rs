@@ -12,3 +12,4 @@ pub(crate) mod security;
 pub(crate) mod server;
 pub(crate) mod settle;
 pub(crate) mod share;
+pub(crate) mod transport;

@@ -1,6 +1,6 @@
 //! The status of the other replicas.
 //!
-//! Each message between members contains the address and the wall clock of its sender: a replica that moved can change its
+//! Each message between members contains the address of its sender: a replica that moved can change its
 //! registered address only through a leader, and a leader is elected only by replicas that reach each other. Heartbeats
 //! contain more, and the leader repeats it in its answers, so that operators can ask any replica.
 
@@ -11,10 +11,11 @@ use std::time::Duration;
 use evermint_core::id::{Position, ReplicaId, SessionId};
 use evermint_core::time::{MonoMs, UnixMs, millis};
 use evermint_proto::replica::v1 as wire;
-use evermint_protocol::clock::PeerWall;
+use evermint_protocol::clock::{PeerWall, ROUND_TRIP_MAX};
 use evermint_protocol::progress::Impairment;
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
 
+use crate::config::RaftTiming;
 use crate::mutex::lock;
 use crate::storage::identity::Member;
 use crate::storage::view::Views;
@@ -29,6 +30,8 @@ pub(crate) struct PeerStatus {
     senders: Mutex<BTreeMap<ReplicaId, Sender>>,
     reports: Mutex<BTreeMap<ReplicaId, HeartbeatReport>>,
     health: Mutex<RegisteredReplicas>,
+    /// A clock reading counts only if its response arrived within this time.
+    round_trip_max: Duration,
 }
 
 /// The sender of a message.
@@ -116,7 +119,13 @@ pub struct ReplicaStatus {
 }
 
 impl PeerStatus {
-    pub(crate) fn new(me: Member, address: String, clock: SharedClock, views: Arc<Views>) -> Self {
+    pub(crate) fn new(
+        me: Member,
+        address: String,
+        clock: SharedClock,
+        views: Arc<Views>,
+        timing: &RaftTiming,
+    ) -> Self {
         Self {
             me,
             address,
@@ -125,6 +134,8 @@ impl PeerStatus {
             senders: Mutex::default(),
             reports: Mutex::default(),
             health: Mutex::default(),
+            // A vote that is fast enough to elect a leader has to give it the time, too.
+            round_trip_max: ROUND_TRIP_MAX.max(timing.election_timeout_min),
         }
     }
 
@@ -152,9 +163,17 @@ impl PeerStatus {
         });
     }
 
-    /// Stores the current wall clock reading of an authenticated member.
-    pub(crate) fn set_wall(&self, replica: ReplicaId, wall_ms: u64) {
-        self.heard_wall(replica, UnixMs(wall_ms), self.clock.boot());
+    /// The time at which a request is sent, for [`set_wall`](Self::set_wall).
+    pub(crate) fn now(&self) -> MonoMs {
+        self.clock.boot()
+    }
+
+    /// Stores the wall clock reading in the response to a request that was `sent_at`, unless the response is late.
+    pub(crate) fn set_wall(&self, replica: ReplicaId, wall_ms: u64, sent_at: MonoMs) {
+        let now = self.clock.boot();
+        if now.since(sent_at) <= self.round_trip_max {
+            self.heard_wall(replica, UnixMs(wall_ms), now);
+        }
     }
 
     fn heard_wall(&self, replica: ReplicaId, wall: UnixMs, at: MonoMs) {
@@ -194,11 +213,13 @@ impl PeerStatus {
     }
 
     /// Replaces all reports by those that the leader sent. Replicas without one are not members any more.
-    pub(crate) fn set_reports(&self, reports: Vec<wire::PeerReport>) {
+    pub(crate) fn set_reports(&self, reports: Vec<wire::PeerReport>, asked_at: MonoMs) {
         let now = self.clock.boot();
+        let is_prompt = now.since(asked_at) <= self.round_trip_max;
         let reports = reports.into_iter().filter_map(|report| {
             let session = <[u8; 16]>::try_from(&report.session[..]).ok()?;
             let id = ReplicaId(report.replica);
+            let is_wall_reliable = is_prompt && !report.wall_is_unverified;
             let report = HeartbeatReport {
                 impairment: impairment_from_wire(report.impairment()),
                 session: SessionId(u128::from_be_bytes(session)),
@@ -210,7 +231,9 @@ impl PeerStatus {
                 feature_level: report.feature_level,
                 backups: BackupStatus::from_wire(report.backups),
             };
-            self.heard_wall(id, report.wall, report.at);
+            if is_wall_reliable {
+                self.heard_wall(id, report.wall, report.at);
+            }
             Some((id, report))
         });
         let reports = reports.collect();
@@ -221,6 +244,13 @@ impl PeerStatus {
     pub(crate) fn reports(&self) -> Vec<wire::PeerReport> {
         let now = self.clock.boot();
         let reports = lock(&self.reports);
+        // A heartbeat may have been delayed, so the clock reading in it is not passed on as reliable.
+        let verified_wall = |replica: ReplicaId, report: &HeartbeatReport| {
+            if replica == self.me.replica {
+                return Some(report.wall);
+            }
+            Some(self.wall(replica, now)?.minus(now.since(report.at)))
+        };
         let reports = reports.iter().map(|(replica, report)| wire::PeerReport {
             replica: replica.0,
             session: report.session.0.to_be_bytes().to_vec().into(),
@@ -228,8 +258,8 @@ impl PeerStatus {
             applied: report.applied.0,
             purged: report.purged.0,
             keks: report.keks.clone(),
-            wall_ms: report.wall.0,
-            wall_is_unverified: false,
+            wall_ms: verified_wall(*replica, report).unwrap_or(report.wall).0,
+            wall_is_unverified: verified_wall(*replica, report).is_none(),
             feature_level: report.feature_level,
             backups: Some(report.backups.to_wire()),
             impairment: impairment_to_wire(report.impairment).into(),
@@ -391,7 +421,13 @@ mod tests {
             replica: ReplicaId(1),
         };
         let clock = SharedClock::new(Arc::new(SystemClock));
-        let status = PeerStatus::new(me, "a".to_owned(), clock, views.clone());
+        let status = PeerStatus::new(
+            me,
+            "a".to_owned(),
+            clock,
+            views.clone(),
+            &RaftTiming::default(),
+        );
         (status, views)
     }
 
@@ -416,7 +452,7 @@ mod tests {
         leader.set_report(ReplicaId(1), report(0));
         leader.set_report(ReplicaId(2), report(30_000));
         follower.set_report(ReplicaId(3), report(0));
-        follower.set_reports(leader.reports());
+        follower.set_reports(leader.reports(), follower.now());
         let known = follower.members(UnixMs(7_000_000), |_| true);
         assert_eq!(known.len(), 2, "the leader did not name the third");
         let second = &known[&ReplicaId(2)];
@@ -429,6 +465,18 @@ mod tests {
         );
         let members = follower.members(UnixMs(7_000_000), |id| id == ReplicaId(1));
         assert_eq!(members.len(), 1);
+    }
+
+    #[test]
+    fn a_clock_reading_in_a_late_response_does_not_count() {
+        let (peers, _) = peer_status();
+        let (other, now) = (ReplicaId(2), peers.now());
+
+        peers.set_wall(other, 7_000_000, now - ROUND_TRIP_MAX * 2);
+        assert_eq!(peers.wall(other, now), None);
+
+        peers.set_wall(other, 7_000_000, now + Duration::from_secs(60));
+        assert_eq!(peers.wall(other, now), Some(UnixMs(7_000_000)));
     }
 
     #[test]

@@ -16,6 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::mutex::lock;
 use crate::network::security::{CertificateNames, ProofSigner, Security};
+use crate::network::transport;
 use crate::storage::identity::Member;
 
 /// Maximum length of a message between replicas, in bytes: more than an append of one entry of the maximum
@@ -143,7 +144,7 @@ fn channel(
             endpoint.connect_with_connector_lazy(Connector::new(configs, name))
         }
         (Some(_), None) => return Err("this replica has no certificate yet".to_owned()),
-        (None, _) => endpoint.connect_lazy(),
+        (None, _) => transport::plain_channel(&endpoint, address),
     })
 }
 

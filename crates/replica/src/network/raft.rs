@@ -18,7 +18,6 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -31,6 +30,7 @@ use crate::raft::{Peer, Snapshot, TypeConfig, Vote};
 use crate::storage::activity::DiskActivity;
 use crate::storage::log::LogReader;
 use crate::storage::snapshot::{self, SnapshotData};
+use crate::storage::view::Views;
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -42,6 +42,7 @@ pub(crate) struct Network {
     pub(crate) leases: Arc<LeaseBook>,
     pub(crate) disk: DiskActivity,
     pub(crate) log: LogReader,
+    pub(crate) views: Arc<Views>,
     pub(crate) progress: Progress,
     /// Time after which a leader whose disk does not answer stops sending, so that another replica is elected.
     pub(crate) disk_timeout: Duration,
@@ -97,6 +98,7 @@ impl PeerLink {
             leases: self.network.leases.clone(),
             disk: self.network.disk.clone(),
             log: self.network.log.clone(),
+            views: self.network.views.clone(),
             progress: self.network.progress.clone(),
             disk_timeout: self.network.disk_timeout,
         }
@@ -109,8 +111,14 @@ impl PeerLink {
         let link = self.appends();
         let message = link.encode(&request)?;
         let mut client = self.client(TrafficClass::Raft)?;
+
+        let sent_at = self.network.peer_status.now();
         let response = timeout(APPEND_DEADLINE, client.append(message)).await;
-        link.decode(response.map_err(appends::late)??.into_inner())
+        let response = response.map_err(appends::late)??.into_inner();
+        self.network
+            .peer_status
+            .set_wall(self.to, response.wall_ms, sent_at);
+        link.decode(response)
     }
 
     async fn try_vote(
@@ -125,6 +133,7 @@ impl PeerLink {
             is_transfer: request.leadership_transfer,
         };
         let mut client = self.client(TrafficClass::Raft)?;
+        let sent_at = self.network.peer_status.now();
         // A first connection to a distant peer takes longer than openraft waits. The task completes it for the next round.
         let asking = tokio::spawn(timeout(APPEND_DEADLINE, async move {
             match is_pre_vote {
@@ -140,7 +149,9 @@ impl PeerLink {
             }
             answer => answer?.into_inner(),
         };
-        self.network.peer_status.set_wall(self.to, response.wall_ms);
+        self.network
+            .peer_status
+            .set_wall(self.to, response.wall_ms, sent_at);
         let vote = response.vote.map(vote_from_wire);
         Ok(VoteResponse::new(
             vote.ok_or_else(|| Status::internal("the vote response contains no vote"))?,
@@ -184,16 +195,12 @@ impl PeerLink {
         });
         let parts = std::iter::once(header).chain(snapshot::parts(snapshot.snapshot.0));
         // Encoding a large state takes too long for the threads that answer calls.
-        let (encoded, mut messages) = mpsc::channel(1);
-        tokio::task::spawn_blocking(move || {
-            for part in parts {
-                let message = wire::InstallSnapshotRequest { part: Some(part) };
-                if encoded.blocking_send(message).is_err() {
-                    return;
-                }
-            }
-        });
-        let messages = stream::poll_fn(move |context| messages.poll_recv(context));
+        let messages = stream::unfold(parts, |mut parts| async move {
+            let encoding = evermint_runtime::compute(move || Some((parts.next()?, parts)));
+            let (part, rest) = encoding.await.ok()??;
+            Some((wire::InstallSnapshotRequest { part: Some(part) }, rest))
+        })
+        .fuse();
         let mut client = self.client(TrafficClass::Bulk)?;
         let response = client.install_snapshot(messages).await?;
         let vote = response.into_inner().vote.map(vote_from_wire);

@@ -15,12 +15,12 @@ use evermint_proto::replica::v1::admission_server::AdmissionServer;
 use evermint_proto::replica::v1::replica_server::ReplicaServer;
 use evermint_seal::Keyring;
 use evermint_tls::{ConnectionLimiter, ConnectionLimits};
+use futures::StreamExt as _;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Server;
-use tonic::transport::server::TcpIncoming;
 use uuid::Uuid;
 
 use crate::config::Config;
@@ -28,6 +28,7 @@ use crate::local::Local;
 use crate::membership::join_limiter::{self, JoinLimiter};
 use crate::network::peers::MESSAGE_BYTES_MAX;
 use crate::network::security::{ProofVerifier, Security};
+use crate::network::transport::Listener;
 use crate::storage::identity::Member;
 
 /// How long unfinished calls may take when the replica stops.
@@ -95,7 +96,7 @@ impl ServerState {
 
 /// Runs the server until `stop`; then unfinished calls have a moment to end.
 pub(crate) fn serve(
-    incoming: TcpIncoming,
+    listener: Listener,
     state: Arc<ServerState>,
     stop: CancellationToken,
 ) -> impl Future<Output = ()> + Send + 'static {
@@ -115,11 +116,21 @@ pub(crate) fn serve(
         server = server.max_connection_age(age);
     }
     let tls = state.security.server();
-    let incoming = ConnectionLimiter::new(incoming, ConnectionLimits::default());
     let router = server.add_service(members).add_service(join_limiter);
     async move {
         let graceful = stop.clone().cancelled_owned();
         let serving = async {
+            let incoming = match listener {
+                Listener::Tcp(incoming) => {
+                    ConnectionLimiter::new(incoming, ConnectionLimits::default())
+                }
+                Listener::Simulated(simulator) => {
+                    let incoming = simulator.listen().map(Ok::<_, std::io::Error>);
+                    return router
+                        .serve_with_incoming_shutdown(incoming, graceful)
+                        .await;
+                }
+            };
             match tls {
                 Some(configs) => {
                     let incoming = std::pin::pin!(evermint_tls::incoming(incoming, configs));

@@ -1,11 +1,12 @@
 //! Group commit: proposals that arrive while the log is busy go into its next entry together.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use evermint_core::command::{Answer, Batch, Command, Proposal};
 use evermint_core::encoding::encoded_len;
+use evermint_core::id::ReplicaId;
 use evermint_core::state::State;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,6 +16,8 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
+use crate::error::replica_list;
+use crate::mutex::lock;
 use crate::raft::TypeConfig;
 use crate::raft::instance::Raft;
 use crate::raft::stored::EncodedBatch;
@@ -69,6 +72,7 @@ struct Waiting {
 pub(crate) struct Batcher {
     queue: mpsc::Sender<Waiting>,
     is_closed: Arc<AtomicBool>,
+    full_disks: Arc<Mutex<Vec<ReplicaId>>>,
 }
 
 impl Batcher {
@@ -77,7 +81,28 @@ impl Batcher {
         let (queue, waiting) = mpsc::channel(WAITING_MAX);
         let is_closed = Arc::<AtomicBool>::default();
         tokio::spawn(gather(waiting, raft, stamper, Arc::clone(&is_closed)));
-        Self { queue, is_closed }
+        Self {
+            queue,
+            is_closed,
+            full_disks: Arc::default(),
+        }
+    }
+
+    /// Refuses new work while these replicas have full disks; an empty list lifts that. The space that their logs have
+    /// reserved then lasts for elections and running mints, so the cluster keeps its leader and goes on serving reads.
+    pub(crate) fn set_full_disks(&self, replicas: Vec<ReplicaId>) {
+        *lock(&self.full_disks) = replicas;
+    }
+
+    fn check_space(&self, command: &Command) -> Result<(), SubmitError> {
+        let full = lock(&self.full_disks);
+        if full.is_empty() || may_use_reserve(command) {
+            return Ok(());
+        }
+        Err(SubmitError::NotTaken(format!(
+            "no leader accepts writes while the disk is full on {}; free some space there, and writes resume by themselves",
+            replica_list(full.iter().copied()),
+        )))
     }
 
     /// Refuses further proposals, as if this replica were not the leader.
@@ -105,6 +130,8 @@ impl Batcher {
         proposal: Proposal,
         next_replica: Option<u64>,
     ) -> Result<Answer, SubmitError> {
+        self.check_space(&proposal.command)?;
+
         let bytes = encoded_len(&proposal);
         if bytes > PROPOSAL_BYTES_MAX {
             let problem = format!("{bytes} bytes in one command; at most {PROPOSAL_BYTES_MAX} fit");
@@ -123,6 +150,24 @@ impl Batcher {
         wait.await
             .unwrap_or_else(|_| Err(SubmitError::Unknown("the replica stopped".to_owned())))
     }
+}
+
+/// Whether a command finishes a mint, or helps to replace a replica, and so is written even when disks are full.
+fn may_use_reserve(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CommitMint(_)
+            | Command::FailMint(_)
+            | Command::AbandonTicket(_)
+            | Command::ExpireTicket(_)
+            | Command::AssignShards(_)
+            | Command::CreateJoinToken(_)
+            | Command::AdmitReplica(_)
+            | Command::RegisterReplica(_)
+            | Command::DrainReplica(_)
+            | Command::RemoveReplica(_)
+            | Command::ChooseVoters(_)
+    )
 }
 
 async fn gather(

@@ -2,12 +2,14 @@
 //!
 //! Every replica applies the same log, so all states are equal at equal log indexes. A defect on some
 //! replicas, or two versions that apply a command differently, would change that. Each heartbeat contains the
-//! digest of the sender's newest state, and the leader compares it with its own at that index. A replica with
-//! a different state stops; if the leader differs from the majority, the leader stops.
+//! digest of the sender's newest state, and the leader compares it with its own at that index. A replica stops
+//! only if a majority of the voters has another state. That can be the leader.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use evermint_core::id::ReplicaId;
+use evermint_protocol::progress::is_quorum;
+use evermint_runtime::{Defect, has_defect};
 
 /// Number of stored digests, one for each batch of entries that a follower may be behind.
 const KEPT: usize = 4_096;
@@ -58,13 +60,14 @@ impl Digests {
         self.own.back().copied()
     }
 
-    /// Compares the state of `from`. If it differs, decides which replica has to stop, but only after all
-    /// `others` were compared since then: the other reachable replicas.
+    /// Compares the state of `from` with that of this replica, `me`. If they differ and a quorum of the `voters` is on one
+    /// side, returns the other side.
     pub(crate) fn compare(
         &mut self,
+        me: ReplicaId,
         from: ReplicaId,
         theirs: StateDigest,
-        others: &[ReplicaId],
+        voters: &[BTreeSet<ReplicaId>],
     ) -> Option<Differs> {
         let at = self
             .own
@@ -75,22 +78,34 @@ impl Digests {
             self.compared.insert(from, equal);
             return None;
         }
+
         let since = match self.compared.get(&from) {
             Some(Compared::DifferentSince(since)) => *since,
-            Some(Compared::EqualUpTo(_)) | None => theirs.index,
+            Some(Compared::EqualUpTo(_)) | None => {
+                tracing::error!(replica = %from, index = theirs.index, "the states of the leader and of a replica differ");
+                theirs.index
+            }
         };
         self.compared.insert(from, Compared::DifferentSince(since));
-        let others = others.iter().map(|other| match self.compared.get(other)? {
-            Compared::DifferentSince(_) => Some(false),
-            Compared::EqualUpTo(index) => (*index >= since).then_some(true),
-        });
-        let others: Vec<bool> = others.collect::<Option<_>>()?;
-        let equal = 1 + others.iter().filter(|is_equal| **is_equal).count();
-        let different = 2 + others.len() - equal;
-        Some(match different > equal {
-            true => Differs::Own,
-            false => Differs::Sender,
-        })
+
+        let mut equal = BTreeSet::from([me]);
+        let mut different = BTreeSet::new();
+        for (replica, compared) in &self.compared {
+            match compared {
+                Compared::DifferentSince(_) => different.insert(*replica),
+                Compared::EqualUpTo(index) if *index >= since => equal.insert(*replica),
+                // It was compared before the difference arose, so it may be on either side.
+                Compared::EqualUpTo(_) => false,
+            };
+        }
+
+        if is_quorum(voters, &different) {
+            Some(Differs::Own)
+        } else if is_quorum(voters, &equal) || has_defect(Defect::StopsWithoutMajority) {
+            Some(Differs::Sender)
+        } else {
+            None
+        }
     }
 }
 
@@ -105,6 +120,23 @@ mod tests {
         StateDigest { index, sum }
     }
 
+    const ME: ReplicaId = ReplicaId(1);
+
+    fn voters(count: u64) -> [BTreeSet<ReplicaId>; 1] {
+        [(1..=count).map(ReplicaId).collect()]
+    }
+
+    #[test]
+    fn a_tie_stops_nobody_and_standbys_do_not_break_it() {
+        let mut leader = leader();
+        assert_eq!(
+            leader.compare(ME, ReplicaId(4), at(5, 50), &voters(3)),
+            None
+        );
+        assert_eq!(leader.compare(ME, A, at(5, 1), &voters(3)), None);
+        assert_eq!(leader.compare(ME, ReplicaId(5), at(5, 1), &voters(3)), None);
+    }
+
     fn leader() -> Digests {
         let mut digests = Digests::default();
         for index in [3, 5, 9] {
@@ -116,34 +148,51 @@ mod tests {
     #[test]
     fn only_states_at_equal_indexes_are_compared() {
         let mut leader = leader();
-        assert_eq!(leader.compare(A, at(5, 50), &[]), None);
-        assert_eq!(leader.compare(A, at(4, 1), &[]), None);
-        assert_eq!(leader.compare(A, at(5, 1), &[]), Some(Differs::Sender));
+        assert_eq!(leader.compare(ME, A, at(5, 50), &voters(1)), None);
+        assert_eq!(leader.compare(ME, A, at(4, 1), &voters(1)), None);
+        assert_eq!(
+            leader.compare(ME, A, at(5, 1), &voters(1)),
+            Some(Differs::Sender)
+        );
     }
 
     #[test]
     fn the_minority_differs_even_if_it_leads() {
         let mut one = leader();
         assert_eq!(
-            one.compare(A, at(5, 1), &[B]),
+            one.compare(ME, A, at(5, 1), &voters(3)),
             None,
             "B has not reported yet"
         );
-        assert_eq!(one.compare(B, at(5, 50), &[A]), None);
-        assert_eq!(one.compare(A, at(9, 1), &[B]), Some(Differs::Sender));
+        assert_eq!(one.compare(ME, B, at(5, 50), &voters(3)), None);
+        assert_eq!(
+            one.compare(ME, A, at(9, 1), &voters(3)),
+            Some(Differs::Sender)
+        );
 
         let mut two = leader();
-        assert_eq!(two.compare(A, at(5, 1), &[B]), None);
-        assert_eq!(two.compare(B, at(5, 1), &[A]), Some(Differs::Own));
+        assert_eq!(two.compare(ME, A, at(5, 1), &voters(3)), None);
+        assert_eq!(two.compare(ME, B, at(5, 1), &voters(3)), Some(Differs::Own));
     }
 
     #[test]
     fn a_comparison_from_before_the_difference_does_not_count() {
         let mut leader = leader();
-        assert_eq!(leader.compare(A, at(3, 30), &[B]), None);
-        assert_eq!(leader.compare(B, at(3, 30), &[A]), None);
-        assert_eq!(leader.compare(A, at(5, 1), &[B]), None, "B may differ too");
-        assert_eq!(leader.compare(A, at(9, 1), &[B]), None, "B may differ too");
-        assert_eq!(leader.compare(B, at(5, 1), &[A]), Some(Differs::Own));
+        assert_eq!(leader.compare(ME, A, at(3, 30), &voters(3)), None);
+        assert_eq!(leader.compare(ME, B, at(3, 30), &voters(3)), None);
+        assert_eq!(
+            leader.compare(ME, A, at(5, 1), &voters(3)),
+            None,
+            "B may differ too"
+        );
+        assert_eq!(
+            leader.compare(ME, A, at(9, 1), &voters(3)),
+            None,
+            "B may differ too"
+        );
+        assert_eq!(
+            leader.compare(ME, B, at(5, 1), &voters(3)),
+            Some(Differs::Own)
+        );
     }
 }

@@ -12,7 +12,8 @@ use crate::storage::durable::{
     Damage, Hold, StoreError, SyncPolicy, bytes_in, create_dir, remove, slots,
 };
 use crate::storage::format::{
-    CHECKPOINT, ERASED, FORMAT, GUARD, IDENTITY, LOG, LOST_DATA, MEMBER, STORE, check_format,
+    CHECKPOINT, DAMAGED_LOG, ERASED, FORMAT, GUARD, IDENTITY, LOG, LOST_DATA, MEMBER, STORE,
+    check_format,
 };
 use crate::storage::identity::DiskIdentity;
 use crate::storage::legacy;
@@ -23,11 +24,20 @@ use crate::storage::machine::Machine;
 use crate::storage::salvage::{self, Salvage};
 use crate::storage::state::checkpoint::Checkpoint;
 use crate::storage::state::rebuild::StorePlace;
+use crate::storage::state::recorder::StoreHome;
 use crate::time::clock::SharedClock;
 
 /// The files of this crate, with the identity last.
-pub(crate) const FILES: [&str; 8] = [
-    STORE, CHECKPOINT, LOG, GUARD, ERASED, LOST_DATA, MEMBER, IDENTITY,
+pub(crate) const FILES: [&str; 9] = [
+    STORE,
+    CHECKPOINT,
+    LOG,
+    DAMAGED_LOG,
+    GUARD,
+    ERASED,
+    LOST_DATA,
+    MEMBER,
+    IDENTITY,
 ];
 
 /// Everything on the disk of a replica, open and checked.
@@ -111,12 +121,21 @@ impl DataDir {
             checkpoint.write(first.meta(), first.state())?;
         }
         log.follow(checkpoint.covered());
-        let mut machine = Machine::start(first, checkpoint, clock)?;
+
+        let home = StoreHome {
+            data_dir: path.to_owned(),
+            installation: identity.installation,
+            cache,
+            hold: hold.clone(),
+        };
+        let mut machine = Machine::start(first, home, checkpoint, clock)?;
         // Without a leader, a replica needs the addresses and the certificates in these entries to find one.
         let end = log.committed.map_or(0, |index| index + 1);
         log.reader.for_each(machine.next_index(), end, |entries| {
             machine.try_apply(entries).map(drop)
         })?;
+        log.reader.set_committed(machine.applied);
+
         Ok(Self {
             identity,
             log,
@@ -155,7 +174,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     // sled panics on some kinds of damage.
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = evermint_runtime::on_disk(work).await;
     done.map_err(|e| Damage::new("store", e.to_string()))?
 }
 

@@ -12,6 +12,8 @@ use crate::storage::durable::slots;
 pub(crate) const IDENTITY: &str = "identity";
 pub(crate) const GUARD: &str = "guard";
 pub(crate) const LOG: &str = "log";
+/// A damaged log that repair has replaced. It stays until the other replicas have supplied the missing entries.
+pub(crate) const DAMAGED_LOG: &str = "log.damaged";
 pub(crate) const CHECKPOINT: &str = "checkpoint";
 /// A copy of the identity, with a checksum.
 pub(crate) const MEMBER: &str = "member";

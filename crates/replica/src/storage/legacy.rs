@@ -20,7 +20,7 @@ use crate::storage::log::guard::GuardClaims;
 use crate::storage::log::scan::{self, Head};
 use crate::storage::state::checkpoint::Checkpoint;
 use crate::storage::state::rebuild::StorePlace;
-use crate::storage::state::tables::{self, StoredState};
+use crate::storage::state::tables::{self, FirstState, StoredState};
 
 /// The copy of the old store. sled writes to every store that it opens, and a power cut then can destroy it.
 const COPY: &str = "raft.copy";
@@ -116,7 +116,11 @@ pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
         cache,
         hold: &hold,
     };
-    let store = place.open(&checkpoint, &head)?.into_stored()?.store;
+    let store = match place.open(&checkpoint, &head)? {
+        FirstState::Stored(stored) => stored,
+        FirstState::Unwritten { meta, state } => place.create(head.installation, meta, state)?,
+    }
+    .store;
     // After a failure, the next start rebuilds the store without these tables.
     store.set_sound(false);
     store.drop_table(LOG_TABLE)?;

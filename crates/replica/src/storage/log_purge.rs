@@ -172,7 +172,7 @@ async fn purge(local: &Local, log: &Purged, index: u64) -> Result<(), String> {
     let snapshot = snapshot.ok_or("there is no snapshot")?;
     let checkpoint = log.checkpoint.clone();
     let writing =
-        tokio::task::spawn_blocking(move || checkpoint.write(&snapshot.meta, &snapshot.snapshot.0));
+        evermint_runtime::on_disk(move || checkpoint.write(&snapshot.meta, &snapshot.snapshot.0));
     let written = writing.await.map_err(|e| e.to_string())?;
     written.map_err(|e| e.to_string())?;
     trigger.purge_log(index).await.map_err(|e| e.to_string())?;

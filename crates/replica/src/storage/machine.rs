@@ -1,23 +1,31 @@
-//! The replicated state machine: the state in memory, which the [recorder] copies to the state store.
+//! The replicated state machine: the state in memory, which the [`Recorder`] copies to the state store.
 
 use std::io;
 use std::sync::{Arc, Mutex};
 
 use evermint_core::apply::apply_all;
 use evermint_core::command::{Answer, Command, RaiseFeatureLevel, Refusal};
+use evermint_core::id::ReplicaId;
+use evermint_core::lineage::{self, Tenure};
+use evermint_core::port::Touched;
+use evermint_core::record::Key;
 use evermint_core::state::State;
+use evermint_core::time::UnixMs;
 use evermint_core::version;
 use evermint_failpoint::{Point, check, hold, reach};
+use evermint_runtime::{Defect, has_defect};
 use futures::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 
 use crate::mutex::lock;
+use crate::raft::stored::EncodedBatch;
 use crate::raft::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::storage::durable::{Damage, StoreError};
+use crate::storage::probe::{FULL_RETRY_INTERVAL, is_full};
 use crate::storage::snapshot::SnapshotData;
 use crate::storage::state::checkpoint::Checkpoint;
-use crate::storage::state::recorder::{self, RecordChanges, Recorder, Rewrites};
+use crate::storage::state::recorder::{RecordChanges, Recorder, Rewrites, StoreHome};
 use crate::storage::state::tables::FirstState;
 use crate::storage::view::Views;
 use crate::time::clock::SharedClock;
@@ -31,10 +39,9 @@ type Current = Arc<Mutex<Option<(SnapshotMeta, Arc<State>)>>>;
 /// The state machine of one replica.
 pub(crate) struct Machine {
     state: State,
-    applied: Option<LogId>,
-    membership: StoredMembership,
-    /// None after a write has failed.
-    recorder: Option<Recorder>,
+    pub(crate) applied: Option<LogId>,
+    pub(crate) membership: StoredMembership,
+    recorder: Recorder,
     snapshot: Current,
     pub(crate) checkpoint: Checkpoint,
     pub(crate) rewrites: Rewrites,
@@ -46,6 +53,7 @@ impl Machine {
     /// Continues with the `first` state.
     pub(crate) fn start(
         first: FirstState,
+        home: StoreHome,
         checkpoint: Checkpoint,
         clock: SharedClock,
     ) -> Result<Self, StoreError> {
@@ -56,7 +64,7 @@ impl Machine {
             state: first.state().as_ref().clone(),
             applied: first.meta().last_log_id,
             membership: first.meta().last_membership.clone(),
-            recorder: Some(Recorder::start(first, views.clone(), rewrites.clone())?),
+            recorder: Recorder::start(first, home, views.clone(), rewrites.clone())?,
             rewrites,
             snapshot: Current::default(),
             checkpoint,
@@ -85,61 +93,81 @@ impl Machine {
         let mut touched = Vec::new();
         let mut answers = Vec::new();
         for entry in entries {
-            let mut given = Vec::new();
-            match entry.payload {
-                EntryPayload::Blank => {}
+            answers.push(match entry.payload {
+                EntryPayload::Blank => Vec::new(),
                 EntryPayload::Normal(batch) => {
-                    let batch = batch
-                        .decode()
-                        .map_err(|e| e.of(format!("log entry {}", entry.log_id.index)))?;
-                    self.views.clock_pushed(self.clock.observe(batch.at));
-                    if check(Point::Apply, "").is_err() {
-                        self.state.meta.next_replica += 1;
-                    }
-                    for proposal in &batch.proposals {
-                        if let Command::RaiseFeatureLevel(RaiseFeatureLevel { level }) =
-                            proposal.command
-                        {
-                            version::check(level)?;
-                        }
-                    }
-                    let (outcomes, keys) = apply_all(&mut self.state, &batch.proposals, batch.at);
-                    for (proposal, answer) in batch.proposals.iter().zip(&outcomes) {
-                        if answer.outcome == Err(Refusal::Internal) {
-                            tracing::error!(
-                                position = %answer.position,
-                                index = entry.log_id.index,
-                                command = proposal.command.name(),
-                                "a command panicked while it was applied, and changed nothing",
-                            );
-                        }
-                    }
-                    touched.extend(keys);
-                    given = outcomes;
+                    self.apply_batch(entry.log_id, &batch, &mut touched)?
                 }
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    Vec::new()
                 }
-            }
+            });
             self.applied = Some(entry.log_id);
-            answers.push(given);
         }
+        check_invariants(&self.state);
+
         touched.sort();
         touched.dedup();
-        check_invariants(&self.state);
         let index = self.applied.map(|id| id.index);
         self.views.publish(&self.state, index, touched.clone());
-        let changes = RecordChanges {
-            state: self.views.state(),
-            keys: touched,
-            meta: self.meta(),
-        };
-        let mut recorder = self.recorder.take().ok_or_else(recorder::stopped)?;
-        if !recorder.write(changes) {
-            return Err(recorder.finish().err().unwrap_or_else(recorder::stopped));
-        }
-        self.recorder = Some(recorder);
+        self.record(Touched::Keys(touched));
         Ok(answers)
+    }
+
+    /// Applies the commands of one entry, and adds the keys of the records that they change to `touched`.
+    fn apply_batch(
+        &mut self,
+        id: LogId,
+        batch: &EncodedBatch,
+        touched: &mut Vec<Key>,
+    ) -> Result<Vec<Answer>, StoreError> {
+        let batch = batch
+            .decode()
+            .map_err(|e| e.of(format!("log entry {}", id.index)))?;
+        self.views.clock_pushed(self.clock.observe(batch.at));
+
+        // This replica could not read the entries after a level that it does not know.
+        for proposal in &batch.proposals {
+            if let Command::RaiseFeatureLevel(RaiseFeatureLevel { level }) = proposal.command {
+                version::check(level)?;
+            }
+        }
+
+        // Tests make the state of one replica differ here.
+        if check(Point::Apply, "").is_err() || has_defect(Defect::MisappliesEntry) {
+            self.state.meta.draining.insert(ReplicaId(0), UnixMs(0));
+        }
+
+        let writer = Tenure {
+            term: id.leader_id.term,
+            leader: ReplicaId(id.leader_id.node_id),
+            began_at: batch.at,
+        };
+        lineage::record(&mut self.state, writer);
+        let (answers, keys) = apply_all(&mut self.state, &batch.proposals, batch.at);
+        touched.extend(keys);
+
+        for (proposal, answer) in batch.proposals.iter().zip(&answers) {
+            if answer.outcome == Err(Refusal::Internal) {
+                tracing::error!(
+                    position = %answer.position,
+                    index = id.index,
+                    command = proposal.command.name(),
+                    "a command panicked while it was applied, and changed nothing",
+                );
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Copies changed records of the published state to the store, in the background.
+    fn record(&mut self, touched: Touched) {
+        self.recorder.write(RecordChanges {
+            state: self.views.state(),
+            touched,
+            meta: self.meta(),
+        });
     }
 
     async fn try_install(
@@ -148,30 +176,41 @@ impl Machine {
         state: Arc<State>,
     ) -> Result<(), StoreError> {
         reach(Point::BeforeInstall, "");
-        let recorder = self.recorder.take().ok_or_else(recorder::stopped)?;
-        let (checkpoint, new) = (self.checkpoint.clone(), (meta.clone(), state.clone()));
-        let writing = tokio::task::spawn_blocking(move || {
-            let (meta, state) = new;
-            checkpoint.write(&meta, &state)?;
-            reach(Point::AfterInstall, "");
-            let store = recorder.finish()?.store;
-            Ok::<_, StoreError>(FirstState::Unwritten { store, meta, state })
-        });
-        let panicked = |e: tokio::task::JoinError| Damage::new("state store", e.to_string());
-        let first = writing.await.map_err(panicked)??;
+        write_checkpoint(&self.checkpoint, meta, &state).await?;
+        reach(Point::AfterInstall, "");
+
         self.state = state.as_ref().clone();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         *lock(&self.snapshot) = Some((meta.clone(), state));
+
         self.views
             .clock_pushed(self.clock.observe(self.state.meta.clock));
-        self.views.replace(&self.state, first.index());
-        self.recorder = Some(Recorder::start(
-            first,
-            self.views.clone(),
-            self.rewrites.clone(),
-        )?);
+        self.views
+            .replace(&self.state, self.applied.map(|id| id.index));
+        self.record(Touched::Everything);
         Ok(())
+    }
+}
+
+/// Stores a snapshot from the leader. Waits for space on a full disk, because Raft stops for good after an error.
+async fn write_checkpoint(
+    checkpoint: &Checkpoint,
+    meta: &SnapshotMeta,
+    state: &Arc<State>,
+) -> Result<(), StoreError> {
+    loop {
+        let (checkpoint, meta, state) = (checkpoint.clone(), meta.clone(), state.clone());
+        let writing = evermint_runtime::on_disk(move || checkpoint.write(&meta, &state));
+        match writing
+            .await
+            .map_err(|e| Damage::new("checkpoint", e.to_string()))?
+        {
+            Err(StoreError::Io { source, .. }) if is_full(&source) => {
+                tokio::time::sleep(FULL_RETRY_INTERVAL).await
+            }
+            result => return result,
+        }
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::time::Duration;
 
 use evermint_core::time::MonoMs;
 
@@ -15,6 +16,9 @@ const ROOM: &str = "probe.new";
 
 /// A disk without room for this many bytes is full: the log and the journal are about to fail.
 const ROOM_BYTES: usize = 512 * 1024;
+
+/// How often a write is retried while the disk is full.
+pub(crate) const FULL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The size of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,8 +47,7 @@ impl DiskSpace {
 
 /// Syncs one write in `data_dir`. Blocks.
 pub(crate) fn test(data_dir: &Path, now: MonoMs) -> io::Result<()> {
-    if DiskSpace::of(data_dir).is_ok_and(|space| space.total > 0 && space.free < ROOM_BYTES as u64)
-    {
+    if !has_room_for(data_dir, 0) {
         // Only a write shows whether this process may use reserved blocks.
         let path = data_dir.join(ROOM);
         return sync(&path, &vec![1; ROOM_BYTES]).and(fs::remove_file(&path));
@@ -52,7 +55,13 @@ pub(crate) fn test(data_dir: &Path, now: MonoMs) -> io::Result<()> {
     sync(&data_dir.join(PROBE), &now.0.to_be_bytes())
 }
 
-/// Whether a test has failed for lack of room.
+/// Whether the disk would still count as healthy after `bytes` more were written. Blocks.
+pub(crate) fn has_room_for(data_dir: &Path, bytes: u64) -> bool {
+    let is_short = |space: DiskSpace| space.total > 0 && space.free < bytes + ROOM_BYTES as u64;
+    !DiskSpace::of(data_dir).is_ok_and(is_short)
+}
+
+/// Whether a write has failed for lack of room.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

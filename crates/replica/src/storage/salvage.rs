@@ -13,7 +13,7 @@ use openraft::EntryPayload;
 use crate::raft::stored::{Ballot, StoredLogId};
 use crate::raft::{Entry, SnapshotMeta};
 use crate::storage::durable::{Hold, StoreError, remove, slots, sync_dir, write_file};
-use crate::storage::format::{CHECKPOINT, FORMAT, GUARD, LOG, LOST_DATA, STORE};
+use crate::storage::format::{CHECKPOINT, DAMAGED_LOG, FORMAT, GUARD, LOG, LOST_DATA, STORE};
 use crate::storage::log::guard::GuardClaims;
 use crate::storage::log::scan::{self, HEAD, Head};
 use crate::storage::state::checkpoint::Checkpoint;
@@ -175,7 +175,15 @@ impl<'a> Salvage<'a> {
     }
 
     /// The state after all intact entries, and what it may lack.
-    pub(crate) fn into_state(self) -> Result<(State, Vec<String>), StoreError> {
+    pub(crate) fn into_state(mut self) -> Result<(State, Vec<String>), StoreError> {
+        let last = self.last();
+        for (index, entry) in scan::intact_entries(&self.dir.join(DAMAGED_LOG))? {
+            if last.is_none_or(|last| index > last.index && StoredLogId::from(entry.log_id) > last)
+            {
+                self.stranded.entry(index).or_insert(entry);
+            }
+        }
+
         let mut state = self.base.1.as_ref().clone();
         apply(&mut state, &self.entries)?;
         let mut missing = Vec::new();
@@ -206,8 +214,11 @@ pub(crate) fn finish_repair(dir: &Path) -> Result<(), StoreError> {
     let [log, new, old] = [LOG, NEW_LOG, OLD_LOG].map(|name| dir.join(name));
     if new.join(HEAD).exists() {
         let failed = || StoreError::io("replace the damaged log");
+        // The entries behind the damage are the last copy if the other replicas never return.
+        let kept = dir.join(DAMAGED_LOG);
+        let is_needed = dir.join(LOST_DATA).exists() && !kept.exists();
         if log.exists() {
-            fs::rename(&log, &old).map_err(failed())?;
+            fs::rename(&log, if is_needed { &kept } else { &old }).map_err(failed())?;
         }
         fs::rename(&new, &log).map_err(failed())?;
         sync_dir(dir)?;

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use evermint_core::id::TicketId;
+use evermint_core::id::{ReplicaId, TicketId};
+use tokio::sync::Notify;
 
 use crate::error::Error;
 use crate::mutex::lock;
@@ -12,19 +14,25 @@ use crate::raft::{LogId, Vote};
 use crate::storage::activity::DiskActivity;
 use crate::storage::disk::{DataDir, blocking};
 use crate::storage::durable::{remove, write_file};
-use crate::storage::format::LOST_DATA;
+use crate::storage::format::{DAMAGED_LOG, LOST_DATA};
 use crate::storage::log::LogReader;
 
 /// The evidence about one replica's disk.
 pub(crate) struct DiskTrust {
     mark: PathBuf,
-    log: LogReader,
+    pub(crate) log: LogReader,
     pub(crate) activity: DiskActivity,
     loss: Mutex<Option<Loss>>,
     /// The newest entry that another replica has called committed.
     committed: Mutex<Option<LogId>>,
     /// The open tickets on the disk at the start.
     tickets: Mutex<BTreeSet<TicketId>>,
+    /// The replicas whose committed history conflicts with this one. Their messages are ignored.
+    forked: Mutex<BTreeSet<ReplicaId>>,
+    /// Whether this replica has to compare its history with more peers before it leads.
+    awaits_peers: AtomicBool,
+    /// Notified when a message suggests that histories conflict.
+    pub(crate) suspicion: Notify,
 }
 
 /// The steps back for a replica that has lost what it acknowledged.
@@ -46,6 +54,9 @@ impl DiskTrust {
             activity: disk.log.activity.clone(),
             committed: Mutex::default(),
             tickets: Mutex::new(disk.tickets()?),
+            forked: Mutex::default(),
+            awaits_peers: AtomicBool::new(false),
+            suspicion: Notify::new(),
         })
     }
 
@@ -77,12 +88,42 @@ impl DiskTrust {
 
     /// Whether this replica may vote for a candidate whose log ends with `last`.
     pub(crate) fn may_vote(&self, last: Option<LogId>) -> bool {
-        !self.has_lost_data() && last >= *lock(&self.committed)
+        // A restored replica can have a later term in a log that is too short, so the index counts as well.
+        let covers = |committed: LogId| {
+            last.is_some_and(|last| last >= committed && last.index >= committed.index)
+        };
+
+        // What a peer has committed is irrelevant once this replica is on the other side of a fork.
+        let of_peers = *lock(&self.committed);
+        let of_peers = of_peers.filter(|id| !self.log.rules_out(*id));
+        !self.has_lost_data() && of_peers.is_none_or(covers)
     }
 
     /// Whether this replica may stand for election, or count for the quorum of a read.
     pub(crate) fn is_complete(&self) -> bool {
-        self.may_vote(self.last())
+        !self.awaits_peers.load(Ordering::Relaxed) && self.may_vote(self.last())
+    }
+
+    pub(crate) fn set_awaits_peers(&self, awaits: bool) {
+        self.awaits_peers.store(awaits, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_forked(&self, replica: ReplicaId) -> bool {
+        lock(&self.forked).contains(&replica)
+    }
+
+    pub(crate) fn set_forked(&self, replicas: BTreeSet<ReplicaId>) {
+        *lock(&self.forked) = replicas;
+    }
+
+    /// Whether the log of `leader`, which contains the entries `ids`, lacks entries that this replica has committed.
+    pub(crate) fn is_contradicted_by(
+        &self,
+        leader: &Vote,
+        ids: impl IntoIterator<Item = LogId>,
+    ) -> bool {
+        // A deposed leader may well have entries that were never committed. Raft tells it to step down.
+        ids.into_iter().any(|id| self.log.rules_out(id)) && !self.log.has_vote_after(leader)
     }
 
     pub(crate) fn learn_committed(&self, id: Option<LogId>) {
@@ -105,7 +146,11 @@ impl DiskTrust {
     pub(crate) async fn restored(&self) -> Result<(), Error> {
         self.activity.flushed().await;
         let mark = self.mark.clone();
-        blocking(move || Ok(remove(&mark)?)).await?;
+        blocking(move || {
+            remove(&mark.with_file_name(DAMAGED_LOG))?;
+            Ok(remove(&mark)?)
+        })
+        .await?;
         *lock(&self.loss) = None;
         Ok(())
     }

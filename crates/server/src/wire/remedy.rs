@@ -26,6 +26,7 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
         | Error::UnknownFormat(_)
         | Error::Differs
         | Error::Cloned(_)
+        | Error::Forked { .. }
         | Error::SetBack
         | Error::Damaged(_)
         | Error::Io { .. }

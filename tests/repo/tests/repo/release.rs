@@ -43,6 +43,7 @@ fn no_build_has_test_features_unless_it_asks_for_them() {
             assert!(!features.contains(feature), "{args:?}: {features}");
         }
     }
+    assert!(!features(&["--package", "evermint"]).contains("simulation"));
     let armed = features(&["--package", "evermint", "--features", "failpoints"]);
     let has_all = TEST_FEATURES.iter().all(|feature| armed.contains(feature));
     assert!(has_all, "the test cannot fail");

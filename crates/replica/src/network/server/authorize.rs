@@ -12,7 +12,7 @@ use crate::network::security::{self, Security};
 
 impl ServerState {
     /// Returns the running replica if it is the receiver of the message, and the sender is authenticated.
-    /// Another replica may have used this address before. Only heartbeats are accepted from a removed member:
+    /// Another replica may have used this address before. Only heartbeats and surveys are accepted from a removed member:
     /// their response reports the removal.
     pub(super) fn authorize(
         &self,
@@ -49,7 +49,8 @@ impl ServerState {
             let problem = format!("replica {from} sent the id of another replica");
             return Err(Status::permission_denied(problem));
         }
-        if !matches!(sent, MessageKind::Heartbeat) && local.was_removed(from) {
+        if !matches!(sent, MessageKind::Heartbeat | MessageKind::Survey) && local.was_removed(from)
+        {
             let problem = format!("replica {from} was removed from this cluster");
             return Err(Status::failed_precondition(problem));
         }
@@ -57,10 +58,10 @@ impl ServerState {
             let problem = format!("replica {from} is not a member of this cluster");
             return Err(Status::failed_precondition(problem));
         }
-        if let MessageKind::Ballot(Some(ballot)) = sent {
-            local.announce(ballot);
+        if !matches!(sent, MessageKind::Survey) && local.trust.is_forked(from) {
+            return Err(conflicting_history());
         }
-        local.peer_status.set_wall(from, envelope.wall_ms);
+
         if self.certificate_matches(extensions, from, &envelope.address) {
             local.peer_status.set_address(from, &envelope.address);
         }
@@ -78,10 +79,16 @@ impl ServerState {
     }
 }
 
+pub(super) fn conflicting_history() -> Status {
+    Status::failed_precondition("the histories of sender and receiver conflict")
+}
+
 /// The kind of a message, which decides whether it is accepted.
 pub(super) enum MessageKind {
     /// A message from a candidate or leader, which has to be its sender.
     Ballot(Option<wire::Ballot>),
     Heartbeat,
+    /// A comparison of histories, which any replica of the cluster may ask for.
+    Survey,
     Call,
 }

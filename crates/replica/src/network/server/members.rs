@@ -4,19 +4,22 @@ use std::sync::atomic::Ordering;
 
 use evermint_core::encoding::decode;
 use evermint_core::id::{Position, ReplicaId};
+use evermint_core::lineage::History;
 use evermint_proto::replica::v1 as wire;
 use evermint_proto::replica::v1::install_snapshot_request::Part;
 use evermint_proto::replica::v1::read_index_response::Result as ReadAt;
 use evermint_proto::replica::v1::replica_server::Replica;
 use evermint_protocol::reader::SETTLED;
+use evermint_runtime::{Defect, has_defect};
 use futures::stream::{self, BoxStream, StreamExt as _};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use tokio::sync::oneshot;
 use tonic::{Extensions, Request, Response, Status, Streaming};
 
 use super::ServerState;
-use super::authorize::MessageKind;
+use super::authorize::{MessageKind, conflicting_history};
 use crate::local::Local;
+use crate::membership::survey;
 use crate::network::appends::{self, STREAM_AGE};
 use crate::network::{heartbeat, quorum_read, settle};
 use crate::raft::stored::{
@@ -119,6 +122,7 @@ impl Replica for ServerState {
         };
         let sent = MessageKind::Ballot(header.vote);
         let local = self.authorize(&extensions, header.envelope.as_ref(), sent)?;
+        check_history(local, header.vote, header.last, None)?;
         check_leader(local, header.vote, None)?;
         let _alone = self
             .installing
@@ -135,6 +139,8 @@ impl Replica for ServerState {
         let received = receiving.await;
         let data =
             received.map_err(|_| Status::deadline_exceeded("the snapshot took too long"))??;
+        check_history(local, header.vote, header.last, Some(History::of(&data.0)))?;
+
         let snapshot = Snapshot {
             meta,
             snapshot: data,
@@ -224,11 +230,11 @@ impl Replica for ServerState {
 
     async fn get_history(
         &self,
-        _: Request<wire::HistoryRequest>,
+        request: Request<wire::HistoryRequest>,
     ) -> Result<Response<wire::HistoryResponse>, Status> {
-        Err(Status::unimplemented(
-            "this replica does not compare histories",
-        ))
+        let (_, extensions, request) = request.into_parts();
+        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Survey)?;
+        Ok(Response::new(survey::respond(local, &request)))
     }
 
     async fn take_over(
@@ -290,7 +296,25 @@ impl ServerState {
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let envelope = message.envelope.as_ref();
         let local = self.authorize(extensions, envelope, MessageKind::Ballot(message.vote))?;
+
+        let mentioned = [message.previous, message.committed, message.acknowledged];
+        let ids = mentioned
+            .into_iter()
+            .chain(message.entries.iter().map(|entry| entry.id));
+        let history = if message.history.is_empty() {
+            None
+        } else {
+            decode(&message.history).ok()
+        };
+        check_history(local, message.vote, ids.flatten(), history)?;
+        if local.staleness().is_none() {
+            // If this disk was restored, it must not help to elect a leader with only a part of what follows.
+            local
+                .trust
+                .learn_committed(message.committed.map(from_wire));
+        }
         check_leader(local, message.vote, message.acknowledged)?;
+
         local.take_append(message.lease);
         appends::received(message)
     }
@@ -327,12 +351,36 @@ impl ServerState {
     }
 }
 
+/// Refuses a leader that would overwrite what this replica has committed. `ids` are entries in the leader's log.
+fn check_history(
+    local: &Local,
+    ballot: Option<wire::Ballot>,
+    ids: impl IntoIterator<Item = wire::LogId>,
+    history: Option<History>,
+) -> Result<(), Status> {
+    let leader = vote_from_wire(present(ballot, "vote")?);
+    let conflicts = local
+        .trust
+        .is_contradicted_by(&leader, ids.into_iter().map(from_wire))
+        || history.is_some_and(|theirs| theirs.conflicts_with(&History::of(&local.views.state())));
+
+    if conflicts && !has_defect(Defect::FollowsAnyHistory) {
+        local.trust.suspicion.notify_one();
+        return Err(conflicting_history());
+    }
+    Ok(())
+}
+
+/// Records the leader, and refuses it while this replica has lost data and must not count for its quorum.
 fn check_leader(
     local: &Local,
     ballot: Option<wire::Ballot>,
     acknowledged: Option<wire::LogId>,
 ) -> Result<(), Status> {
-    let leader = vote_from_wire(present(ballot, "vote")?);
+    let ballot = present(ballot, "vote")?;
+    local.announce(ballot);
+
+    let leader = vote_from_wire(ballot);
     let may_follow = local.trust.may_follow(&leader, acknowledged.map(from_wire));
     may_follow.then_some(()).ok_or_else(lacks_data)
 }
@@ -350,12 +398,12 @@ async fn receive(
         match messages.message().await?.and_then(|m| m.part) {
             Some(Part::Chunk(chunk)) => {
                 let added =
-                    tokio::task::spawn_blocking(move || assembly.add(chunk).map(|()| assembly));
+                    evermint_runtime::compute(move || assembly.add(chunk).map(|()| assembly));
                 let added = added.await.map_err(|e| Status::internal(e.to_string()))?;
                 assembly = added.map_err(bad)?;
             }
             Some(Part::Trailer(trailer)) => {
-                let whole = tokio::task::spawn_blocking(move || assembly.finish(trailer));
+                let whole = evermint_runtime::compute(move || assembly.finish(trailer));
                 let whole = whole.await.map_err(|e| Status::internal(e.to_string()))?;
                 return whole.map_err(bad);
             }

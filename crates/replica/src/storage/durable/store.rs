@@ -33,7 +33,6 @@ pub(crate) struct Store(Arc<StoreInner>);
 
 struct StoreInner {
     db: sled::Db,
-    cache: u64,
     // Dropped after `db`.
     closing: Closing,
 }
@@ -43,7 +42,7 @@ struct Closing {
     path: PathBuf,
     file: File,
     is_sound: AtomicBool,
-    hold: Hold,
+    _hold: Hold,
 }
 
 impl Store {
@@ -71,21 +70,11 @@ impl Store {
             path: path.to_owned(),
             file,
             is_sound: AtomicBool::new(false),
-            hold,
+            _hold: hold,
         };
-        let store = Self(Arc::new(StoreInner { db, cache, closing }));
+        let store = Self(Arc::new(StoreInner { db, closing }));
         store.check_format()?;
         Ok(store)
-    }
-
-    /// Replaces the files of the store by empty ones. This has to be its last clone. Blocks.
-    pub(crate) fn recreate(self) -> Result<Self, StoreError> {
-        let Closing { path, hold, .. } = &self.0.closing;
-        let (path, cache, hold) = (path.clone(), self.0.cache, hold.clone());
-        self.set_sound(false);
-        drop(self);
-        remove(&path)?;
-        Self::open(&path, cache, hold)
     }
 
     /// Sets whether the store gets its mark when it is closed. At first, it gets none.

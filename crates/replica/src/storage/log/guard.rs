@@ -10,19 +10,21 @@
 //! *Cost.* Only truncations wait for the file. Other claims are written every 100 ms, so that a commit and a vote need one
 //! sync instead of two. Data of that time are not guarded against a disk that loses them *in spite of* its sync.
 
+use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
-use std::{io, thread};
 
 use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use crate::mutex::lock;
 use crate::raft::stored::{Ballot, StoredLogId};
 use crate::storage::durable::slots::{self, SlotFile};
 use crate::storage::durable::{Hold, StoreError, SyncPolicy};
+use crate::storage::probe::is_full;
 
 /// Time between two writes that nothing waits for.
 const LAZY_WRITE_INTERVAL: Duration = Duration::from_millis(100);
@@ -76,20 +78,20 @@ impl Guard {
             file: Mutex::new((SlotFile::open(path, policy)?, None)),
             has_failed: AtomicBool::new(false),
         });
-        let (runs, ended) = mpsc::channel();
+        let (runs, mut ended) = mpsc::channel(1);
         let lazy = shared.clone();
-        let write_lazily = move || {
+        let write_lazily = async move {
             let _hold = hold;
             loop {
-                let waited = ended.recv_timeout(LAZY_WRITE_INTERVAL);
-                if lazy.write().is_err() || waited == Err(RecvTimeoutError::Disconnected) {
+                let is_closed = timeout(LAZY_WRITE_INTERVAL, ended.recv()).await.is_ok();
+                evermint_runtime::disk_latency().await;
+                let has_failed = lazy.write().is_err_and(|error| !is_full(&error));
+                if has_failed || is_closed {
                     return;
                 }
             }
         };
-        thread::Builder::new()
-            .name("evermint-guard".to_owned())
-            .spawn(write_lazily)
+        evermint_runtime::spawn_worker("evermint-guard", write_lazily)
             .map_err(StoreError::io("start the thread of the guard record"))?;
         Ok(Self {
             shared,
@@ -125,8 +127,11 @@ impl Shared {
         }
         *written = None;
         file.write(&claims).inspect_err(|error| {
-            tracing::error!(%error, "cannot write the guard record");
-            self.has_failed.store(true, Ordering::Release);
+            // A copy-on-write file system needs space even to overwrite. The next write tries again.
+            if !is_full(error) {
+                tracing::error!(%error, "cannot write the guard record");
+                self.has_failed.store(true, Ordering::Release);
+            }
         })?;
         *written = Some(claims);
         Ok(())

@@ -18,6 +18,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use evermint_failpoint::{Bug, planted};
+use evermint_runtime::{Defect, has_defect};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::watch;
@@ -58,6 +59,7 @@ pub(crate) struct LogReader {
     segments: Segments,
     head: Arc<Mutex<Head>>,
     last: Arc<Mutex<Option<StoredLogId>>>,
+    committed: Arc<Mutex<Option<LogId>>>,
 }
 
 impl LogStore {
@@ -109,6 +111,7 @@ impl LogStore {
                 segments,
                 head,
                 last: Arc::new(Mutex::new(last)),
+                committed: Arc::default(),
             },
             queue: writer.start(activity.clone())?,
             activity,
@@ -133,6 +136,42 @@ impl LogReader {
     /// The last entry, purged, stored or being written.
     pub(crate) fn last(&self) -> Option<StoredLogId> {
         *lock(&self.last)
+    }
+
+    /// The newest entry that this replica knows to be committed.
+    pub(crate) fn committed(&self) -> Option<LogId> {
+        let purged = lock(&self.head).purged.map(LogId::from);
+        purged.max(*lock(&self.committed))
+    }
+
+    pub(crate) fn set_committed(&self, id: Option<LogId>) {
+        let mut committed = lock(&self.committed);
+        *committed = id.max(*committed);
+    }
+
+    /// Whether no log can contain both the entry `id` and the committed entries of this one.
+    pub(crate) fn rules_out(&self, id: LogId) -> bool {
+        let Some(committed) = self.committed() else {
+            return false;
+        };
+
+        // Within one log, a later entry never has an earlier leader.
+        if id.index > committed.index {
+            return id.leader_id < committed.leader_id;
+        }
+        if id.leader_id >= committed.leader_id {
+            return id.leader_id > committed.leader_id;
+        }
+
+        let purged = lock(&self.head).purged.map(LogId::from);
+        match purged {
+            Some(purged) if id.index == purged.index => id != purged,
+            Some(purged) if id.index < purged.index => id.leader_id > purged.leader_id,
+            _ => {
+                let own = self.read(id.index, id.index + 1, 0).unwrap_or_default();
+                own.first().is_some_and(|entry| entry.log_id != id)
+            }
+        }
     }
 
     /// Whether the stored vote is for a later leader or candidate than that of `vote`.
@@ -235,6 +274,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
+        self.reader.set_committed(committed);
         let index = committed.map(|id| id.index);
         self.guard.write_later(|claims| claims.committed = index)
     }
@@ -265,6 +305,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
+        // `DiskTrust` refuses the messages that lead here. Stopping is better than losing an acknowledged write.
+        let committed = lock(&self.reader.committed).map(|id| id.index);
+        let kept = last.map(|id| id.index);
+        let removes_entries = kept < self.reader.last().map(|id| id.index);
+        if removes_entries && kept < committed && !has_defect(Defect::FollowsAnyHistory) {
+            return Err(io::Error::other(
+                "the leader's log conflicts with entries that this replica has committed",
+            ));
+        }
+
         let last = last.map(StoredLogId::from);
         self.queue.run(Job::Truncate(last)).await?;
         self.reader

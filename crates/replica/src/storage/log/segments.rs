@@ -18,6 +18,7 @@ use crate::mutex::lock;
 use crate::raft::Entry;
 use crate::raft::stored::{StoredLogId, entry, payload_bytes};
 use crate::storage::durable::{Damage, StoreError, SyncPolicy, frame};
+use crate::storage::probe::is_full;
 
 /// A segment of this length gets no more entries. A purge copies at most one.
 const SEGMENT_BYTES: u64 = 4 * 1024 * 1024;
@@ -179,19 +180,14 @@ impl Segments {
             ends.push(start + bytes.len() as u64);
         }
         let end = start + bytes.len() as u64;
-        let grown = len.max(end.next_multiple_of(GROWTH_BYTES));
-        if end > len {
-            bytes.resize((grown - start) as usize, 0);
-        }
+        let len = reserve(&file, len, end)?;
         file.write_all_at(&bytes, start)?;
         check(Point::BeforeSync, "")?;
         self.policy.sync(&file)?;
         reach(Point::AfterSync, "");
         if let Some(segment) = lock(&self.list).last_mut() {
             segment.ends.extend(ends);
-            if end > len {
-                segment.len = grown;
-            }
+            segment.len = len;
         }
         Ok(())
     }
@@ -277,6 +273,22 @@ impl Segments {
 
     fn sync_dir(&self) -> io::Result<()> {
         File::open(&self.dir)?.sync_all()
+    }
+}
+
+/// Keeps at least [`GROWTH_BYTES`] of zeros behind the offset `end` in a file of length `len`, and returns the new length.
+/// When the disk fills up, these zeros are what the log has left for elections and for the results of running mints.
+fn reserve(file: &File, len: u64, end: u64) -> io::Result<u64> {
+    if len >= end + GROWTH_BYTES {
+        return Ok(len);
+    }
+
+    let from = len.max(end);
+    let grown = (end + GROWTH_BYTES).next_multiple_of(GROWTH_BYTES);
+    match file.write_all_at(&vec![0; (grown - from) as usize], from) {
+        Ok(()) => Ok(grown),
+        Err(error) if is_full(&error) => Ok(from),
+        Err(error) => Err(error),
     }
 }
 

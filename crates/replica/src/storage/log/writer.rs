@@ -1,9 +1,8 @@
 //! The thread that writes the log. Appends that wait at the same time share one write and one sync.
 
-use std::sync::mpsc;
-use std::{io, iter, thread};
+use std::{io, iter};
 
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::cache::LogCache;
 use super::guard::Guard;
@@ -15,6 +14,7 @@ use crate::raft::stored::{Ballot, StoredLogId};
 use crate::storage::activity::DiskActivity;
 use crate::storage::durable::slots::SlotFile;
 use crate::storage::durable::{Hold, StoreError};
+use crate::storage::probe::{FULL_RETRY_INTERVAL, is_full};
 
 /// A change of the log.
 pub(super) enum Job {
@@ -30,10 +30,12 @@ pub(super) enum Job {
 /// Called on the thread when a job is on the disk, or has failed.
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
+type Jobs = mpsc::UnboundedReceiver<(Job, Done)>;
+
 /// The jobs for the thread, which ends when all clones are dropped.
 #[derive(Clone)]
 pub(crate) struct Queue {
-    jobs: mpsc::Sender<(Job, Done)>,
+    jobs: mpsc::UnboundedSender<(Job, Done)>,
     activity: DiskActivity,
 }
 
@@ -45,7 +47,7 @@ impl Queue {
             activity.end(result.is_ok());
             done(result);
         });
-        if let Err(mpsc::SendError((_, done))) = self.jobs.send((job, done)) {
+        if let Err(mpsc::error::SendError((_, done))) = self.jobs.send((job, done)) {
             done(Err(exited()));
         }
     }
@@ -82,20 +84,23 @@ pub(super) struct Writer {
 impl Writer {
     /// Starts the thread, which reports its progress to `activity`.
     pub(super) fn start(self, activity: DiskActivity) -> Result<Queue, StoreError> {
-        let (jobs, waiting) = mpsc::channel();
-        thread::Builder::new()
-            .name("evermint-log".to_owned())
-            .spawn(move || self.run(&waiting))
+        let (jobs, waiting) = mpsc::unbounded_channel();
+        evermint_runtime::spawn_worker("evermint-log", self.run(waiting))
             .map_err(StoreError::io("start the thread that writes the log"))?;
         Ok(Queue { jobs, activity })
     }
 
-    fn run(mut self, queue: &mpsc::Receiver<(Job, Done)>) {
+    async fn run(mut self, mut queue: Jobs) {
         // After a failed sync, the kernel may have dropped the pages that it could not write, and the next
         // sync does not report that. So after one failure, all jobs fail.
         let mut result: Result<(), String> = Ok(());
-        while let Ok(first) = queue.recv() {
-            let mut jobs = iter::once(first).chain(queue.try_iter()).peekable();
+        while let Some(first) = queue.recv().await {
+            evermint_runtime::disk_latency().await;
+            let ready: Vec<_> = iter::once(first)
+                .chain(iter::from_fn(|| queue.try_recv().ok()))
+                .collect();
+
+            let mut jobs = ready.into_iter().peekable();
             while let Some((mut job, done)) = jobs.next() {
                 let mut waiting = vec![done];
                 while let Job::Append(entries) = &mut job
@@ -105,8 +110,11 @@ impl Writer {
                     entries.extend(more);
                     waiting.push(done);
                 }
-                result = result
-                    .and_then(|()| self.write(job).map_err(|e| format!("write the log: {e}")));
+
+                if result.is_ok() {
+                    let written = self.write_when_there_is_room(&job, &queue).await;
+                    result = written.map_err(|e| format!("write the log: {e}"));
+                }
                 for done in waiting {
                     done(result.clone().map_err(io::Error::other));
                 }
@@ -114,14 +122,33 @@ impl Writer {
         }
     }
 
-    fn write(&mut self, job: Job) -> io::Result<()> {
-        match job {
-            Job::Append(entries) => {
+    /// Retries a job for as long as the disk is full. Raft stops for good after an error, and reads would stop with it.
+    ///
+    /// Unlike a repeated sync, this is safe: each attempt writes all of the job's bytes again.
+    async fn write_when_there_is_room(&mut self, job: &Job, queue: &Jobs) -> io::Result<()> {
+        let mut has_warned = false;
+        loop {
+            match self.write(job) {
+                Err(error) if is_full(&error) && !queue.is_closed() => {
+                    if !has_warned {
+                        has_warned = true;
+                        tracing::error!(%error, "cannot write the log; writes wait until the disk has space");
+                    }
+                    tokio::time::sleep(FULL_RETRY_INTERVAL).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    fn write(&mut self, job: &Job) -> io::Result<()> {
+        match *job {
+            Job::Append(ref entries) => {
                 let Some(last) = entries.last().map(|entry| StoredLogId::from(entry.log_id)) else {
                     return Ok(());
                 };
                 let _timer = self.metrics.sync_duration.start_timer();
-                self.segments.append(&entries)?;
+                self.segments.append(entries)?;
                 self.cache.set_written(last.index);
                 self.guard.write_later(|claims| claims.last = Some(last))
             }

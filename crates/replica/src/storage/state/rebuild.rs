@@ -8,9 +8,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use evermint_core::id::InstallationId;
+use evermint_core::state::State;
 
 use super::checkpoint::Checkpoint;
 use super::tables::{self, FirstState, StoredState};
+use crate::raft::SnapshotMeta;
 use crate::storage::durable::{Damage, Hold, Store, StoreError, remove};
 use crate::storage::log::scan::Head;
 
@@ -61,10 +63,21 @@ impl StorePlace<'_> {
         }
         let (meta, state) = checkpoint.read()?;
         remove(self.path)?;
-        let store = Store::open(self.path, self.cache, self.hold.clone())?;
-        tables::set_installation(&store, head.installation)?;
         let state = Arc::new(state);
-        Ok(FirstState::Unwritten { store, meta, state })
+        Ok(FirstState::Unwritten { meta, state })
+    }
+
+    /// Replaces the store, which must not be open, by new files that contain `state`. Blocks.
+    pub(crate) fn create(
+        &self,
+        installation: InstallationId,
+        meta: SnapshotMeta,
+        state: Arc<State>,
+    ) -> Result<StoredState, StoreError> {
+        remove(self.path)?;
+        let store = Store::open(self.path, self.cache, self.hold.clone())?;
+        tables::set_installation(&store, installation)?;
+        StoredState::write(store, meta, state)
     }
 
     /// Reads the store, which has to have the entries up to `needed`.

@@ -2,23 +2,34 @@
 //!
 //! Nothing waits for these writes: after a crash, the log is applied again from the checkpoint.
 //! So the changes of many entries are written together, each record once.
+//!
+//! For the same reason, a failure of the store does not stop the replica. The store is deleted, which leaves the space on a
+//! full disk to the log, and it is written again from memory when there is room.
 
-use std::io;
-use std::sync::{Arc, Mutex, mpsc};
-use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use evermint_core::record::Key;
+use evermint_core::id::InstallationId;
+use evermint_core::port::Touched;
 use evermint_core::state::State;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::layout;
+use super::rebuild::StorePlace;
 use super::tables::{FirstState, StoredState, write_rows};
 use crate::mutex::lock;
 use crate::raft::SnapshotMeta;
 use crate::raft::digests::StateDigest;
-use crate::storage::durable::{Damage, StoreError};
+use crate::storage::durable::{Damage, Hold, StoreError, bytes_in, remove};
+use crate::storage::format::STORE;
+use crate::storage::probe::has_room_for;
 use crate::storage::view::Views;
+
+/// Minimum time between a failure of the store and the attempt to write it again.
+const REBUILD_DELAY: Duration = Duration::from_secs(5);
 
 /// Minimum time between two writes. A record that changes several times in this time is written once. The store is also
 /// synced at this interval, so that its dirty pages do not pile up in front of a sync of the log.
@@ -35,7 +46,7 @@ const DIGEST_EVERY: u64 = 64;
 /// The newest state, and the records that changed since the last write.
 pub(crate) struct RecordChanges {
     pub(crate) state: Arc<State>,
-    pub(crate) keys: Vec<Key>,
+    pub(crate) touched: Touched,
     pub(crate) meta: SnapshotMeta,
 }
 
@@ -52,21 +63,22 @@ pub(crate) struct Rewrite {
     pub(crate) done: oneshot::Sender<()>,
 }
 
-/// The waiting request. It outlasts a recorder that a snapshot replaces.
+/// The waiting request.
 pub(crate) type Rewrites = Arc<Mutex<Option<Rewrite>>>;
 
-/// Writes changes to one table.
-struct Writer {
-    stored: StoredState,
-    views: Arc<Views>,
+/// The data directory in which a recorder keeps the store.
+pub(crate) struct StoreHome {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) installation: InstallationId,
+    pub(crate) cache: u64,
+    pub(crate) hold: Hold,
 }
 
-/// The thread of a [`Writer`]. It ends when this is dropped, after all changes are written.
+/// The handle of the thread that writes the store. The thread exits when this is dropped, after all changes are written.
 pub(crate) struct Recorder {
-    queue: mpsc::Sender<PendingWrite>,
+    queue: mpsc::UnboundedSender<PendingWrite>,
     /// The last write in the queue, unless it is complete.
     open: Option<PendingWrite>,
-    thread: JoinHandle<Result<StoredState, StoreError>>,
 }
 
 impl Recorder {
@@ -76,115 +88,186 @@ impl Recorder {
     /// [`StoreError::Io`] if there are too many threads.
     pub(crate) fn start(
         first: FirstState,
+        home: StoreHome,
         views: Arc<Views>,
         rewrites: Rewrites,
     ) -> Result<Self, StoreError> {
-        let (queue, changes) = mpsc::channel();
-        let thread = std::thread::Builder::new()
-            .name("evermint-records".to_owned())
-            .spawn(move || {
-                let stored = first.into_stored()?;
-                Writer { stored, views }.run(&changes, &rewrites)
-            })
+        let writer = Writer {
+            meta: first.meta().clone(),
+            state: first.state().clone(),
+            stored: match first {
+                FirstState::Stored(stored) => Some(stored),
+                FirstState::Unwritten { .. } => None,
+            },
+            failure: None,
+            synced_at: None,
+            home,
+            views,
+        };
+
+        let (queue, changes) = mpsc::unbounded_channel();
+        evermint_runtime::spawn_worker("evermint-records", writer.run(changes, rewrites))
             .map_err(StoreError::io("start the thread that writes records"))?;
-        Ok(Self {
-            queue,
-            open: None,
-            thread,
-        })
+        Ok(Self { queue, open: None })
     }
 
-    /// Writes changes soon; `false` if an earlier write failed.
-    pub(crate) fn write(&mut self, changes: RecordChanges) -> bool {
+    /// Writes changes soon.
+    pub(crate) fn write(&mut self, changes: RecordChanges) {
         let pending = self.open.take().unwrap_or_default();
         if !changes.are_compared() {
             self.open = Some(pending.clone());
         }
-        let mut content = lock(&pending);
-        let earlier = content.take();
-        let is_queued = earlier.is_some();
-        *content = Some(match earlier {
-            Some(earlier) => earlier.then(changes),
-            None => changes,
-        });
-        drop(content);
-        match is_queued {
-            true => !self.thread.is_finished(),
-            false => self.queue.send(pending).is_ok(),
-        }
-    }
 
-    /// Waits until all changes are written. Blocks.
-    ///
-    /// # Errors
-    /// The error of the write that failed.
-    pub(crate) fn finish(self) -> Result<StoredState, StoreError> {
-        drop((self.queue, self.open));
-        let ended = self.thread.join();
-        let panicked = |_| Damage::new("records", "the record writer thread panicked");
-        ended.map_err(panicked)?
+        let mut content = lock(&pending);
+        if let Some(earlier) = content.take() {
+            *content = Some(earlier.then(changes));
+            return;
+        }
+        *content = Some(changes);
+        drop(content);
+        // The thread runs for as long as this handle exists.
+        drop(self.queue.send(pending));
     }
 }
 
+/// Keeps the store up to date.
+struct Writer {
+    /// The newest state that it was given.
+    meta: SnapshotMeta,
+    state: Arc<State>,
+    /// `None` while the store has to be written from scratch.
+    stored: Option<StoredState>,
+    /// The time of the last failure, and the size of the store then.
+    failure: Option<(Instant, u64)>,
+    synced_at: Option<Instant>,
+    home: StoreHome,
+    views: Arc<Views>,
+}
+
 impl Writer {
-    fn run(
-        mut self,
-        queue: &mpsc::Receiver<PendingWrite>,
-        rewrites: &Rewrites,
-    ) -> Result<StoredState, StoreError> {
+    async fn run(mut self, mut queue: mpsc::UnboundedReceiver<PendingWrite>, rewrites: Rewrites) {
         self.publish_digest();
-        let (mut next, mut synced) = (Instant::now(), Instant::now());
+        let mut next_write = Instant::now();
         loop {
-            let due = lock(rewrites).take_if(|rewrite| Some(rewrite.index) <= self.stored.index());
-            if let Some(rewrite) = due {
-                self.stored = self.stored.rewrite()?;
+            // sled keeps removed records in its free space, so only new files are free of deleted secrets.
+            let index = self.meta.last_log_id.map(|id| id.index);
+            let rewrite = lock(&rewrites).take_if(|rewrite| Some(rewrite.index) <= index);
+            if rewrite.is_some() {
+                self.close();
+            }
+            if self.stored.is_none() && self.may_rebuild() {
+                self.attempt(Self::rebuild);
+            }
+            if let Some(rewrite) = rewrite
+                && self.stored.is_some()
+            {
                 // The replica may be stopping.
                 let _ = rewrite.done.send(());
             }
-            let pending = match queue.recv_timeout(IDLE_POLL) {
-                Ok(pending) => pending,
-                Err(mpsc::RecvTimeoutError::Timeout) => continue,
-                Err(mpsc::RecvTimeoutError::Disconnected) => break,
+
+            let pending = match timeout(IDLE_POLL, queue.recv()).await {
+                Ok(Some(pending)) => pending,
+                Ok(None) => return,
+                Err(_) => continue,
             };
-            let is_open = || Arc::strong_count(&pending) > 1;
-            while is_open() && Instant::now() < next {
-                std::thread::sleep(NAP);
+            // As long as the recorder has a reference too, it adds newer changes to this write.
+            while Arc::strong_count(&pending) > 1 && Instant::now() < next_write {
+                sleep(NAP).await;
             }
-            let Some(mut changes) = lock(&pending).take() else {
-                continue;
-            };
-            next = Instant::now() + WRITE_EVERY;
-            changes.keys.sort();
-            changes.keys.dedup();
-            self.stored.store.set_sound(false);
-            self.write(changes)?;
-            if synced.elapsed() >= WRITE_EVERY {
-                self.stored.store.sync()?;
-                synced = Instant::now();
+            next_write = Instant::now() + WRITE_EVERY;
+
+            let changes = lock(&pending).take();
+            if let Some(changes) = changes {
+                self.attempt(|writer| writer.write(changes));
             }
-            self.stored.store.set_sound(true);
         }
-        Ok(self.stored)
+    }
+
+    /// Runs `step`, and deletes the store if that fails.
+    fn attempt(&mut self, step: impl FnOnce(&mut Self) -> Result<(), StoreError>) {
+        let panicked = |_| Err(Damage::new("state store", "sled panicked").into());
+        let Err(error) = catch_unwind(AssertUnwindSafe(|| step(self))).unwrap_or_else(panicked)
+        else {
+            self.publish_digest();
+            return;
+        };
+
+        tracing::error!(%error, "cannot write the state store; the log still has all data, and the store will be rebuilt");
+        let path = self.home.data_dir.join(STORE);
+        self.failure = Some((Instant::now(), bytes_in(&path)));
+        if let Err(error) = remove(&path) {
+            tracing::warn!(%error, "cannot remove the failed state store");
+        }
+    }
+
+    fn may_rebuild(&self) -> bool {
+        self.failure.is_none_or(|(at, bytes)| {
+            at.elapsed() >= REBUILD_DELAY && has_room_for(&self.home.data_dir, bytes)
+        })
+    }
+
+    fn rebuild(&mut self) -> Result<(), StoreError> {
+        let place = StorePlace {
+            path: &self.home.data_dir.join(STORE),
+            cache: self.home.cache,
+            hold: &self.home.hold,
+        };
+        self.stored = Some(place.create(
+            self.home.installation,
+            self.meta.clone(),
+            self.state.clone(),
+        )?);
+        self.failure = None;
+        Ok(())
+    }
+
+    /// Closes a store that is about to be replaced.
+    fn close(&mut self) {
+        if let Some(stored) = self.stored.take() {
+            stored.store.set_sound(false);
+        }
     }
 
     fn write(&mut self, changes: RecordChanges) -> Result<(), StoreError> {
-        let stored = &mut self.stored;
-        let rows = layout::changes(&stored.state, &changes.state, &changes.keys);
+        self.meta = changes.meta;
+        self.state = changes.state;
+        let Touched::Keys(mut keys) = changes.touched else {
+            self.close();
+            return Ok(());
+        };
+        // After an error, the store is dropped without its mark.
+        let Some(mut stored) = self.stored.take() else {
+            return Ok(());
+        };
+        stored.store.set_sound(false);
+
+        keys.sort();
+        keys.dedup();
+        let rows = layout::changes(&stored.state, &self.state, &keys);
         write_rows(
             &stored.store,
             &stored.table,
             rows,
-            &changes.meta,
+            &self.meta,
             &mut stored.digest,
         )?;
-        (stored.state, stored.meta) = (changes.state, changes.meta);
-        self.publish_digest();
+        if self.synced_at.is_none_or(|at| at.elapsed() >= WRITE_EVERY) {
+            stored.store.sync()?;
+            self.synced_at = Some(Instant::now());
+        }
+
+        stored.meta = self.meta.clone();
+        stored.state = self.state.clone();
+        stored.store.set_sound(true);
+        self.stored = Some(stored);
         Ok(())
     }
 
     fn publish_digest(&self) {
-        if let Some(index) = self.stored.index() {
-            let sum = self.stored.digest.sum;
+        if let Some(stored) = &self.stored
+            && let Some(index) = stored.index()
+        {
+            let sum = stored.digest.sum;
             self.views.digests().add(StateDigest { index, sum });
         }
     }
@@ -198,39 +281,44 @@ impl RecordChanges {
     }
 
     /// Adds the changes that came after these.
-    fn then(mut self, newer: Self) -> Self {
-        self.keys.extend(newer.keys);
-        Self {
-            keys: self.keys,
-            ..newer
-        }
+    fn then(self, newer: Self) -> Self {
+        let touched = match (self.touched, newer.touched) {
+            (Touched::Keys(mut keys), Touched::Keys(more)) => {
+                keys.extend(more);
+                Touched::Keys(keys)
+            }
+            _ => Touched::Everything,
+        };
+        Self { touched, ..newer }
     }
-}
-
-/// The error of a state machine that cannot write any more.
-pub(crate) fn stopped() -> StoreError {
-    StoreError::io("write the records")(io::Error::other("an earlier write failed"))
 }
 
 #[cfg(test)]
 mod tests {
     use evermint_core::id::Workspace;
+    use evermint_core::record::Key;
 
     use super::*;
     use crate::raft::stored::StoredLogId;
-    use crate::storage::durable::{Hold, Store};
+    use crate::storage::durable::Store;
 
-    #[test]
-    fn large_changes_reach_the_store_and_the_states_between_writes_are_dropped() {
+    #[tokio::test]
+    async fn large_changes_reach_the_store_and_the_states_between_writes_are_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let hold = Hold::lock(dir.path()).unwrap();
+        let closed = hold.released();
+        let home = StoreHome {
+            data_dir: dir.path().to_owned(),
+            installation: InstallationId(1),
+            cache: 1 << 20,
+            hold,
+        };
         let first = FirstState::Unwritten {
-            store: Store::open(&dir.path().join("store"), 1 << 20, hold).unwrap(),
             meta: SnapshotMeta::default(),
             state: Arc::default(),
         };
         let views = Arc::new(Views::new(Arc::default(), None));
-        let mut recorder = Recorder::start(first, views, Rewrites::default()).unwrap();
+        let mut recorder = Recorder::start(first, home, views, Rewrites::default()).unwrap();
         let (mut state, mut given) = (State::default(), Vec::new());
         for index in 1..DIGEST_EVERY {
             let mut keys = Vec::new();
@@ -250,14 +338,21 @@ mod tests {
             };
             let state = Arc::new(state.clone());
             given.push(Arc::downgrade(&state));
-            assert!(recorder.write(RecordChanges { state, keys, meta }));
+            recorder.write(RecordChanges {
+                state,
+                touched: Touched::Keys(keys),
+                meta,
+            });
         }
         let kept = given.iter().filter(|state| state.strong_count() > 0);
         assert!(
             kept.count() <= 3,
             "one is stored, one is being written, and one waits"
         );
-        let read = StoredState::read(recorder.finish().unwrap().store).unwrap();
+        drop(recorder);
+        closed.await;
+        let store = Store::open(&dir.path().join(STORE), 1 << 20, Hold::default()).unwrap();
+        let read = StoredState::read(store).unwrap();
         assert_eq!(read.index(), Some(DIGEST_EVERY - 1));
         assert!(*read.state == state);
     }

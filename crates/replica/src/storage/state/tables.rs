@@ -1,7 +1,7 @@
 //! The records of the state in sled.
 //!
-//! They are in a table of one *generation*. A snapshot from the leader is written to the table of the next generation,
-//! and then a pointer is changed. The table has a summary with the position in the log, the membership and a [`Digest`]
+//! They are in a table of one *generation*, and a pointer names that table once it is complete.
+//! The table has a summary with the position in the log, the membership and a [`Digest`]
 //! of all records, so that missing and outdated ones are noticed when the table is read.
 
 use std::ops::Bound;
@@ -39,13 +39,12 @@ pub(crate) struct StoredState {
     pub(crate) digest: Digest,
 }
 
-/// The state with which a replica starts, or which it has from a snapshot.
+/// The state with which a replica starts.
 pub(crate) enum FirstState {
     /// The store has it.
     Stored(StoredState),
     /// Only the checkpoint has it. Writing it into the store takes several times as long as reading it.
     Unwritten {
-        store: Store,
         meta: SnapshotMeta,
         state: Arc<State>,
     },
@@ -67,14 +66,6 @@ impl FirstState {
     /// The index of the last entry in the state.
     pub(crate) fn index(&self) -> Option<u64> {
         self.meta().last_log_id.map(|id| id.index)
-    }
-
-    /// Writes the state into the store, unless it is there. Blocks.
-    pub(crate) fn into_stored(self) -> Result<StoredState, StoreError> {
-        match self {
-            Self::Stored(stored) => Ok(stored),
-            Self::Unwritten { store, meta, state } => StoredState::write(store, meta, state),
-        }
     }
 }
 
@@ -107,17 +98,12 @@ impl StoredState {
         })
     }
 
-    /// Writes the state into new files: sled keeps removed records in its free space. Blocks.
-    pub(crate) fn rewrite(self) -> Result<Self, StoreError> {
-        let owner = installation(&self.store)?;
-        drop(self.table);
-        let store = self.store.recreate()?;
-        owner.map_or(Ok(()), |owner| set_installation(&store, owner))?;
-        Self::write(store, self.meta, self.state)
-    }
-
     /// Replaces the state in the store. Blocks.
-    fn write(store: Store, meta: SnapshotMeta, state: Arc<State>) -> Result<Self, StoreError> {
+    pub(super) fn write(
+        store: Store,
+        meta: SnapshotMeta,
+        state: Arc<State>,
+    ) -> Result<Self, StoreError> {
         store.set_sound(false);
         let old = generation(&store)?;
         // What an interrupted write has left.
