@@ -38,6 +38,7 @@ enum Turn {
     Waiting {
         admitted: oneshot::Receiver<Admission>,
         is_keep_alive: bool,
+        is_attended: bool,
         _task: AbortOnDropHandle<()>,
     },
     /// The issuer admits the request.
@@ -110,6 +111,15 @@ impl CredentialState {
             ) if facts.credential.iter().any(|c| !c.is_keep_alive()) => {
                 self.turn = self.wait_for_issuer(myself, &facts);
             }
+            // A person has asked for the mint, so it stops waiting for the circuit breaker.
+            (
+                true,
+                Turn::Waiting {
+                    is_attended: false, ..
+                },
+            ) if facts.credential.as_deref().is_some_and(mint::is_attended) => {
+                self.turn = self.wait_for_issuer(myself, &facts);
+            }
             (true, Turn::Waiting { .. } | Turn::Admitted(_)) => {}
         }
         let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
@@ -145,6 +155,7 @@ impl CredentialState {
         Turn::Waiting {
             admitted,
             is_keep_alive: self.app.is_keep_alive(credential),
+            is_attended: mint::is_attended(credential),
             _task: AbortOnDropHandle::new(task),
         }
     }

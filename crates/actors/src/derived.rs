@@ -83,6 +83,7 @@ fn failure(class: FailureClass, cause: &str) -> Failure {
         class,
         cause: cause.to_owned(),
         remedy: "`evermint provider refresh status` shows the state of that credential".to_owned(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

@@ -5,13 +5,17 @@ use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
+use evermint_core::credential::Reason;
 use evermint_core::credential::{Credential, RefreshConfig};
 use evermint_core::derived::Derivation;
 use evermint_core::granted::{Granted, Scopes};
+use evermint_core::mint::FailureKind;
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, SealedMint,
 };
 use evermint_core::secret::{Sealed, Secret};
+use evermint_core::shared_grant::GrantToken;
+use evermint_core::spent::SOLE_TOKEN;
 use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
 use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::millis;
@@ -63,11 +67,13 @@ pub(crate) fn with_due_mint<T>(
             is_keep_alive: false,
             needed_by: derivation.child.needed_by(),
             is_first: is_untried(&derivation.child),
+            is_attended: false,
         }));
     }
 
     // A new grant that is on trial has its own configuration and material.
     let is_keep_alive = app.is_keep_alive(credential);
+    let is_attended = is_attended(credential);
     let epoch = credential.next_mint().map(|(refresh, ..)| refresh.epoch);
     let is_trial = epoch.is_some() && epoch == credential.trial().map(|t| t.refresh.epoch);
     let credential = &epoch.map_or_else(|| Arc::clone(credential), |e| credential.in_epoch(e));
@@ -79,8 +85,27 @@ pub(crate) fn with_due_mint<T>(
         workspace: &credential.workspace,
         is_keep_alive,
         needed_by: credential.needed_by(),
+        is_attended,
         is_first: is_trial || (!is_keep_alive && is_untried(credential)),
     }))
+}
+
+/// Whether a person has just asked for the next mint: by a login, new material or a rotation.
+pub(crate) fn is_attended(credential: &Credential) -> bool {
+    credential.next_mint().is_some_and(|(refresh, _, reason)| {
+        let is_trial = credential
+            .trial()
+            .is_some_and(|trial| trial.refresh.epoch == refresh.epoch);
+        is_trial || reason == Reason::Rotate || (refresh.is_logging_in() && refresh.failures == 0)
+    })
+}
+
+/// Leaves out what replicas of an earlier release do not expect in the log.
+pub(crate) fn for_the_log(app: &AppState, mut failure: Failure) -> Failure {
+    if !app.view.state().has(Feature::FailureKinds) {
+        failure.kind = FailureKind::Other;
+    }
+    failure
 }
 
 /// Runs `task` until it ends or `abort` fires. The connection is closed when this returns.
@@ -114,7 +139,7 @@ pub(crate) async fn run(
                 "mint failed"
             ),
         }
-        result
+        result.map_err(|failure| for_the_log(app, failure))
     }
     .instrument(span)
     .await
@@ -193,6 +218,35 @@ fn fingerprints(
     Some((of(&old)?, of(new).filter(|_| workspace.is_none())))
 }
 
+/// The token by which other holders of this grant are recognized. A refresh token that rotates cannot be shared.
+fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Option<GrantToken> {
+    let refresh = credential.refresh.as_ref()?;
+    if !refresh.config.strategy.has_lasting_grant() || !app.view.state().has(Feature::SharedGrants)
+    {
+        return None;
+    }
+
+    let token = match minted.new_material.get(REFRESH_TOKEN) {
+        Some(first) if refresh.is_logging_in() => first.clone(),
+        Some(_) => return None,
+        None => refresh_token::of(&secrets(app, credential).ok()?)?,
+    };
+    if !token.expose().starts_with(SOLE_TOKEN.as_bytes()) {
+        return app
+            .keyring()
+            .fingerprint(None, &token)
+            .ok()
+            .map(GrantToken::Refresh);
+    }
+
+    // Each login stores the same access token with its own expiry, so that is left out.
+    let timeless = Secret::new([SOLE_TOKEN.as_bytes(), b":", minted.token.expose()].concat());
+    app.keyring()
+        .fingerprint(None, &timeless)
+        .ok()
+        .map(GrantToken::Access)
+}
+
 /// Some issuers return the same token until it expires. The repetition does not extend its lifetime, whatever the response says.
 fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minted) -> Minted {
     let key = &credential.id.key;
@@ -237,6 +291,11 @@ fn input(
     derivation: Option<&Derivation>,
 ) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
     let Some(derivation) = derivation else {
+        // The ticket says whether this mint tests an amendment, which is stored wherever the client is.
+        let amendment = credential.ticket().and_then(|ticket| ticket.amendment);
+        let amended = amendment.and_then(|asked| credential.amended(asked));
+        let credential = amended.as_ref().unwrap_or(credential);
+
         let config = credential
             .refresh
             .as_ref()
@@ -249,6 +308,8 @@ fn input(
         // The app's secrets are read for each mint, so that new ones apply to all connections at once.
         let state = app.view.state();
         let template = state.template_of(credential).ok_or_else(deleted)?;
+        let amended = amendment.and_then(|asked| template.amended(asked));
+        let template = amended.as_ref().unwrap_or(template);
         let shared = &template.refresh.as_ref().ok_or_else(deleted)?.config;
         let mut secrets = secrets(app, template)?;
         secrets.extend(own);
@@ -335,9 +396,20 @@ fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<Seale
         .refresh
         .iter()
         .any(|r| r.config.strategy.has_lasting_grant());
+
+    // A refresh may name the account differently than the login did, so it only fills a gap.
+    let learns_account = credential
+        .refresh
+        .iter()
+        .any(|refresh| refresh.is_logging_in() || refresh.account().is_none());
     let granted = Granted {
+        token: grant_token(app, credential, &minted),
         scopes: minted.scopes.as_deref().and_then(Scopes::new),
-        account: minted.account,
+        account: if learns_account && !credential.is_derived() {
+            minted.account
+        } else {
+            None
+        },
         ..Granted::default()
     };
     Ok(SealedMint {
@@ -364,6 +436,7 @@ pub(crate) fn failure(class: FailureClass, cause: String) -> Failure {
         class,
         cause,
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

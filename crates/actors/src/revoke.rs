@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::command::{Command, RenewRevocation};
+use evermint_core::id::Position;
 use evermint_core::id::{CredentialId, TicketId};
+use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass, MintOrder, Minted, RevokeOrder};
 use evermint_core::profile::revocation::TokenKind;
 use evermint_core::revocation::{RevocationId, Target, Work};
@@ -44,14 +46,52 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
         "cannot revoke at the issuer"
             ),
     }
-    result
+    result.map_err(|failure| mint::for_the_log(app, failure))
 }
 
 async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
     let work = task.revocation.work();
     let work =
         work.ok_or_else(|| failure(FailureClass::Unsent, "the revocation has ended".to_owned()))?;
-    let mut order = order(app, task, work)?;
+    let mut result = attempt(app, task, work, None).await;
+
+    // The issuer may already expect a client secret that no user has tested yet.
+    for amendment in pending_amendments(app, task, work) {
+        if result
+            .as_ref()
+            .is_err_and(|failure| failure.kind == FailureKind::InvalidClient)
+        {
+            result = attempt(app, task, work, Some(amendment)).await;
+        }
+    }
+    result
+}
+
+fn pending_amendments(app: &AppState, task: &RevokeTask, work: &Work) -> Vec<Position> {
+    let Some(provider) = work.connector else {
+        return Vec::new();
+    };
+    let template = CredentialId {
+        provider,
+        key: task.revocation.id.credential.key.clone(),
+    };
+
+    let state = app.view.state();
+    let queue = state
+        .pending_of(&template)
+        .into_iter()
+        .flat_map(|pending| &pending.queue);
+    queue.map(|amendment| amendment.asked).collect()
+}
+
+async fn attempt(
+    app: &AppState,
+    task: &RevokeTask,
+    work: &Work,
+    amendment: Option<Position>,
+) -> Result<(), Failure> {
+    let mut order = order(app, task, work, amendment)?;
+
     // A mint in doubt may have ended the stored access token.
     let is_live = work.awaits.is_none()
         && work
@@ -117,7 +157,12 @@ async fn store(app: &AppState, id: &RevocationId, minted: &Minted) {
     }
 }
 
-fn order(app: &AppState, task: &RevokeTask, work: &Work) -> Result<RevokeOrder, Failure> {
+fn order(
+    app: &AppState,
+    task: &RevokeTask,
+    work: &Work,
+    amendment: Option<Position>,
+) -> Result<RevokeOrder, Failure> {
     let (credential, keyring) = (&task.revocation.id.credential, app.keyring());
     let opened = |what: &str, opened: Result<Secret, Error>| {
         opened.map_err(|e| failure(FailureClass::Unsent, format!("cannot decrypt {what}: {e}")))
@@ -139,7 +184,8 @@ fn order(app: &AppState, task: &RevokeTask, work: &Work) -> Result<RevokeOrder, 
             r.config.has_client_of(&work.config) && r.config.revoke_url == work.config.revoke_url
         });
         if is_same_place || state.credentials.contains_key(credential) {
-            secrets.extend(mint::secrets(app, template)?);
+            let amended = amendment.and_then(|asked| template.amended(asked));
+            secrets.extend(mint::secrets(app, amended.as_ref().unwrap_or(template))?);
         }
     }
     let value = Context::value(credential, &credential.key);

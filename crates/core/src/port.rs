@@ -205,6 +205,39 @@ pub trait Prober: Send + Sync + 'static {
         order: MintOrder,
         wanted: &[ConnectionValue],
     ) -> Result<FinishedLogin, Failure>;
+
+    /// Registers a new OAuth client (RFC 7591), if the issuer confirms that it no longer knows the one in `order`.
+    /// Returns `None` if that client still exists.
+    ///
+    /// # Errors
+    /// The problem in one sentence.
+    async fn replace_client(
+        &self,
+        order: MintOrder,
+        registration: Registration,
+    ) -> Result<Option<NewClient>, String>;
+}
+
+/// Where and for which logins a client is registered.
+#[derive(Debug)]
+pub struct Registration {
+    /// The server whose metadata names the issuer.
+    pub server: String,
+    /// The issuer's identifier.
+    pub issuer: String,
+    /// The cluster's redirect URI.
+    pub redirect_uri: String,
+    /// The scopes of a login.
+    pub scopes: Vec<String>,
+}
+
+/// A client that an issuer has just registered.
+#[derive(Debug)]
+pub struct NewClient {
+    /// Its `client_id`.
+    pub id: String,
+    /// Its authentication method and its secret; `None` for a public client.
+    pub authentication: Option<(String, Secret)>,
 }
 
 /// The result of [`Prober::finish_login`]; empty if the material has no code.

@@ -191,6 +191,7 @@ where
             return Err(command().error(ErrorKind::ArgumentConflict, message));
         }
         cli.client.context = None;
+        cli.given.forget("context");
     }
     // As a variable of the option, it would reach that command too.
     cli.client.context = cli
@@ -239,7 +240,7 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         command,
         given,
     } = cli;
-    let client = match command {
+    let mut client = match command {
         // These call no cluster, and have to work with a broken file of contexts.
         TopCommand::Serve(_)
         | TopCommand::Dev(_)
@@ -247,15 +248,19 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
         | TopCommand::Keygen(_)
         | TopCommand::Completions(_)
         | TopCommand::Man(_) => client,
-        _ => client.in_context(&given)?,
+        _ => Box::pin(client.in_context(&given)).await?,
     };
+
+    // The agent only deletes its own sandbox, and shares the terminal with a program.
+    client.reports_cluster = !matches!(command, TopCommand::Agent(_));
+
     let context = || ClientContext::new(&client);
     match command {
         TopCommand::Serve(args) => return Box::pin(serve::run(*args)).await,
         TopCommand::Dev(args) => return Box::pin(dev::run(args)).await,
         TopCommand::Provider(command) => return Box::pin(command.run(&context()?)).await,
         TopCommand::Connector(command) => return Box::pin(command.run(&client)).await,
-        TopCommand::Context(command) => command.run(&client, &given)?,
+        TopCommand::Context(command) => Box::pin(command.run(&client, &given)).await?,
         TopCommand::Whoami => context::whoami(&client).await?,
         TopCommand::Workspace(command) => command.run(&context()?).await?,
         TopCommand::Inference(command) => command.run(&context()?).await?,

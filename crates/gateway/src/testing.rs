@@ -25,6 +25,7 @@ use evermint_core::mint::{Failure, FailureClass, MintOrder, Minted, Probed, Seal
 use evermint_core::port::{
     Change, FinishedLogin, Prober, ProposeError, Proposer, StateView, Touched,
 };
+use evermint_core::port::{NewClient, Registration};
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::record::Key;
 use evermint_core::secret::{DataKeyId, Sealed, Secret};
@@ -498,6 +499,7 @@ impl Prober for FakeCluster {
                 class: FailureClass::ConfigRefused,
                 cause: "the issuer answered invalid_client".to_owned(),
                 remedy: "check the client secret".to_owned(),
+                kind: Default::default(),
                 retry_after_ms: None,
             })
         } else {
@@ -523,6 +525,17 @@ impl Prober for FakeCluster {
         Ok(format!("POST {}", order.config.token_url))
     }
 
+    async fn replace_client(
+        &self,
+        _: MintOrder,
+        _: Registration,
+    ) -> Result<Option<NewClient>, String> {
+        Ok(Some(NewClient {
+            id: "registered-again".to_owned(),
+            authentication: None,
+        }))
+    }
+
     async fn finish_login(
         &self,
         order: MintOrder,
@@ -535,6 +548,7 @@ impl Prober for FakeCluster {
                     class: FailureClass::GrantRefused,
                     cause: "the issuer answered invalid_grant".to_owned(),
                     remedy: "log in again".to_owned(),
+                    kind: Default::default(),
                     retry_after_ms: None,
                 });
             }

@@ -337,6 +337,7 @@ pub(crate) fn bad_material(name: &str, problem: &str) -> Failure {
         class: FailureClass::ConfigRefused,
         cause: format!("material {name} {problem}"),
         remedy: format!("configure the refresh again, with {name}"),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

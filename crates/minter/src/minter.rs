@@ -13,6 +13,7 @@ use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, Probed, RevokeOrder,
 };
 use evermint_core::port::{FinishedLogin, Minter, Prober};
+use evermint_core::port::{NewClient, Registration};
 use evermint_core::profile::login::ConnectionValue;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
@@ -155,6 +156,12 @@ fn check_scope(scope: &str) -> Result<(), String> {
 impl Minter for HttpMinter {
     fn admit(&self, mint: DueMint<'_>) -> BoxFuture<'static, Admission> {
         let limiter = self.limiter(mint);
+        if mint.is_attended
+            && let Some(limiter) = &limiter
+        {
+            limiter.expedite();
+        }
+
         match limiter.filter(|limiter| !(mint.is_first && limiter.is_down())) {
             Some(limiter) if mint.is_keep_alive => {
                 let permit = limiter.admit_keep_alive(mint.workspace.clone(), mint.needed_by);
@@ -226,6 +233,7 @@ impl Prober for HttpMinter {
             class: FailureClass::Unsent,
             cause,
             remedy: String::new(),
+            kind: Default::default(),
             retry_after_ms: None,
         };
         if matches!(strategy, Strategy::Exec | Strategy::External) {
@@ -256,6 +264,21 @@ impl Prober for HttpMinter {
         let setup = self.setup(&order.config, &order.secrets);
         admitted(&setup, &order.config.token_url)?;
         login::code::finish(&setup.until(order.deadline), wanted).await
+    }
+
+    async fn replace_client(
+        &self,
+        order: MintOrder,
+        registration: Registration,
+    ) -> Result<Option<NewClient>, String> {
+        let setup = self.setup(&order.config, &order.secrets);
+        admitted(&setup, &order.config.token_url).map_err(|failure| failure.cause)?;
+        login::reregistration::replace_client(
+            &setup.until(order.deadline),
+            &self.config,
+            registration,
+        )
+        .await
     }
 }
 

@@ -21,7 +21,7 @@ credentials:
           - {name: assertion_file, aliases: [ANTHROPIC_IDENTITY_TOKEN_FILE, identity_token_file], description: A file on the replicas with the identity provider's token, required: true}
           - {name: param.federation_rule_id, aliases: [ANTHROPIC_FEDERATION_RULE_ID, federation_rule_id], description: The id of the federation rule, required: true}
           - {name: param.organization_id, aliases: [ANTHROPIC_ORGANIZATION_ID, organization_id], description: The id of the organization, required: true}
-          - {name: param.service_account_id, aliases: [ANTHROPIC_SERVICE_ACCOUNT_ID, service_account_id], description: The id of the service account}
+          - {name: param.service_account_id, aliases: [ANTHROPIC_SERVICE_ACCOUNT_ID, service_account_id], description: The id of the service account, required: true}
           - {name: param.workspace_id, aliases: [ANTHROPIC_WORKSPACE_ID, workspace_id], description: "The workspace, if the rule has several"}
           - {name: request_format, default: json}
           - {name: header.anthropic-beta, default: "oauth-2025-04-20,oidc-federation-2026-04-01"}

@@ -14,6 +14,8 @@ pub mod metadata {
     pub const MIN_POSITION: &str = "evermint-min-position";
     /// In a response: the position of the replica after the call.
     pub const POSITION: &str = "evermint-position";
+    /// In the response to a health check: opaque ids of the cluster's replicas, separated by commas.
+    pub const MEMBERS: &str = "evermint-members";
 }
 
 /// The request of a method without streams.

@@ -145,6 +145,7 @@ pub(crate) fn ticket_outcome(
                         class: FailureClass::Unclear,
                         cause: "the replica's journal has no response".to_owned(),
                         remedy: String::new(),
+                        kind: Default::default(),
                         retry_after_ms: None,
                     },
                 }))

@@ -119,7 +119,8 @@ impl<'a> From<&'a Place> for Context<'a> {
             Place::Value { credential, output } => Self::value(credential, output),
             Place::Material { credential, name }
             | Place::TrialMaterial { credential, name }
-            | Place::UndoMaterial { credential, name } => Self::material(credential, name),
+            | Place::UndoMaterial { credential, name }
+            | Place::PendingMaterial { credential, name } => Self::material(credential, name),
             Place::Waiting { place, .. } => Self::from(&**place),
             Place::SigningKey(id) | Place::IssuerKey(id) => Self::signing_key(*id),
             Place::WebhookKey(id) | Place::FormerWebhookKey(id) => Self::Webhook { id: *id },

@@ -64,6 +64,7 @@ pub(crate) fn failure(class: FailureClass) -> Failure {
         class,
         cause: format!("{class:?}"),
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: match class {
             FailureClass::Throttled => Some(3_000),
             _ => None,

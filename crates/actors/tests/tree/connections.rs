@@ -183,6 +183,7 @@ async fn an_issuer_that_revokes_by_access_token_gets_one_new_token_for_all_attem
         class: FailureClass::Transient,
         cause: "503".to_owned(),
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     };
     w.minter.refuse_revocations(vec![down; 100]);

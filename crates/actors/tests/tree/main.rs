@@ -54,6 +54,7 @@ fn failure(class: FailureClass) -> Failure {
         class,
         cause: "scripted".to_owned(),
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

@@ -57,6 +57,15 @@ pub async fn export(args: ListArgs, client: &ClientContext) -> Result<()> {
     let mut documents = BTreeMap::from([(String::new(), Document::default())]);
     let mut variables = Variables::default();
     for exported in list(workspace, client).await? {
+        for warning in &exported.warnings {
+            stdio::note(&format!("warning: {warning}"));
+
+            // Whoever applies the file later does not see this terminal.
+            if client.out != OutputFormat::Json {
+                stdio::write(&format!("# {warning}\n"))?;
+            }
+        }
+
         // The file of one workspace can be applied to any other.
         let workspace = if args.all_workspaces {
             exported.workspace

@@ -1,266 +1,408 @@
-//! The format of the files. `schema.json` describes each field.
+//! The format of the files. Their JSON Schema is generated from these types and their comments.
+//!
+//! A minimum size marks a field that restricts access, so that a blank value is refused instead of lifting the restriction.
 
 use std::collections::BTreeMap;
 
 use evermint_core::encoding::is_default;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::schema_types::{Name, Narrowing, Profile, Scalar};
+
 type Map = BTreeMap<String, String>;
 
-/// One YAML document. Profiles are texts after reading, and trees for writing.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// One document of the files of `evermint apply`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(title = "Evermint resources", extend("patternProperties" = {"^x-": {"description": "Ignored: a place for anchors."}}))]
 pub(super) struct Document {
+    /// The workspace of these objects; that of the command by default.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name", extend("minLength" = 1))]
     pub(super) workspace: String,
+    /// Names the files that belong together, for --prune; by default, their absolute paths do.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minLength" = 1))]
     pub(super) set: String,
+    /// Profiles for all workspaces.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<Profile>")]
     pub(super) platform_profiles: Vec<Value>,
+    /// Profiles of this workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<Profile>")]
     pub(super) profiles: Vec<Value>,
+    /// Accounts at an issuer or an API.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) providers: Vec<Provider>,
+    /// OAuth apps to which users connect their accounts.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) connectors: Vec<Connector>,
+    /// Inference routes.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) routes: Vec<Route>,
+    /// Sandboxes.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) sandboxes: Vec<Sandbox>,
+    /// Programs that read tokens over HTTP.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) clients: Vec<Client>,
+    /// Receivers of events.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) webhooks: Vec<Webhook>,
 }
 
-/// Where a secret is.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// A reference to a secret, such as {file: key.txt}, {env: NAME} or {command: [pass, show, key]}.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "secret")]
 pub(super) struct SecretRef {
+    /// A file, relative to this one.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) file: String,
+    /// An environment variable.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) env: String,
+    /// A program that prints it, and its arguments.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<Scalar>")]
     pub(super) command: Vec<String>,
+    /// Keeps the stored value if the variable or the file does not exist.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) optional: bool,
+    /// When it expires, in RFC 3339.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minLength" = 1))]
     pub(super) expires_at: String,
 }
 
 /// A provider.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "provider", extend("required" = ["name", "type"]))]
 pub(super) struct Provider {
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// The id or an alias of a profile.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) r#type: String,
+    /// Labels, by which lists and clients select providers.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) labels: Map,
+    /// Settings that are not secret.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) config: Map,
+    /// Static credentials and material, as for `provider create --credential`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) credentials: BTreeMap<String, SecretRef>,
+    /// Further settings of the minted credential, or a list of them for several.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Refreshes")]
     pub(super) refresh: Option<Refreshes>,
+    /// Serves a private key, client secret or refresh token unchanged.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) allow_long_lived: bool,
+    /// Its former name. That provider is renamed, and keeps its grant.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) renamed_from: String,
+    /// Mints without a stored key: as the replicas' host, or as the cluster.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("enum" = ["host", "cluster"]))]
     pub(super) identity: String,
 }
 
 /// The minted credentials of a provider.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
+#[schemars(inline)]
 pub(super) enum Refreshes {
     Several(Vec<Refresh>),
     One(Box<Refresh>),
 }
 
-/// How a credential is minted.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// How a credential is minted, as for `provider refresh configure`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "refresh")]
 pub(super) struct Refresh {
+    /// The environment variable that sandboxes use.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) credential_key: String,
+    /// Such as oauth2-refresh-token.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) strategy: String,
+    /// The issuer's token endpoint.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) token_url: String,
+    /// The issuer's revocation endpoint.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) revoke_url: String,
+    /// The scopes to request.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 0))]
     pub(super) scopes: Vec<String>,
+    /// single-use, reusable or grace=30s.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) replay_policy: String,
+    /// Replaces a token this long before it expires, such as 10m.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) refresh_before: String,
+    /// Keeps a token at least this long.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) not_before: String,
+    /// Maximum lifetime of a token.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minLength" = 1))]
     pub(super) max_lifetime: String,
+    /// Material that is not secret.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) material: Map,
+    /// Secret material.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) secret_material: BTreeMap<String, SecretRef>,
+    /// Additional values of each mint, with their variables.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) outputs: Map,
+    /// When material expires, in RFC 3339.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) material_expires_at: Map,
 }
 
 /// An inference route.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "route", extend("required" = ["provider", "model"]))]
 pub(super) struct Route {
+    /// inference.local by default.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) provider: String,
+    /// The provider's credential.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) credential_key: String,
+    /// The model that calls use.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) model: String,
+    /// Time limit of one call, such as 2m.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) timeout: String,
+    /// Sandboxes can use the provider only for the models of its routes.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) limit_models: bool,
 }
 
-/// The identity tokens that may log in.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// The identity tokens of a platform that may log in.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "identity", extend("required" = ["issuer", "audience", "claims"], "minProperties" = 1))]
 pub(super) struct Identity {
+    /// As in the claim iss.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) issuer: String,
+    /// The required audience.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) audience: String,
+    /// Required claims; a * at the end matches any rest.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) claims: Map,
+    /// Accepts only requests that name the workspace.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) require_workspace: bool,
 }
 
 /// A sandbox.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "sandbox", extend("required" = ["name"]))]
 pub(super) struct Sandbox {
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// The attached providers.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) providers: Vec<Attached>,
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Identity")]
     pub(super) identity: Option<Identity>,
 }
 
 /// A provider of a sandbox.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
+#[schemars(inline)]
 pub(super) enum Attached {
-    Whole(String),
+    Whole(#[schemars(with = "Name")] String),
     Restricted(Attachment),
 }
 
 /// A provider with restrictions.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "attachment", extend("required" = ["name"]))]
 pub(super) struct Attachment {
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// What the issuer takes away, as for `sandbox attach --narrow`.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>", extend("minProperties" = 1))]
     pub(super) narrow: Map,
+    /// Other names for the provider's variables.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) variables: Map,
+    /// read-only, read-code, read-write or full.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minLength" = 1))]
     pub(super) access: String,
+    /// Further requests that the agent allows, such as "POST /v1/search/**".
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 1))]
     pub(super) allow: Vec<String>,
+    /// Requests that the agent refuses.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 0))]
     pub(super) deny: Vec<String>,
 }
 
-/// An OAuth client.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// An OAuth client. Without a login, it gets a generated secret.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "client", extend("required" = ["name"]))]
 pub(super) struct Client {
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// What it may read: PROVIDER or PROVIDER/KEY.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Vec<Name>")]
     pub(super) providers: Vec<String>,
+    /// It may also read the providers that have all of these labels.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) labels: Map,
+    /// The networks from which it may log in.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 0))]
     pub(super) networks: Vec<String>,
+    /// Replaces a token with a shorter remaining lifetime.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) min_lifetime: String,
+    /// When it expires, in RFC 3339, or never. Without this field, a stored expiry stays.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minLength" = 1))]
     pub(super) expires_at: String,
+    /// The connector of which it is the app.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) connector: String,
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Identity")]
     pub(super) identity: Option<Identity>,
+    /// Its public keys in PEM, for private_key_jwt.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 0))]
     pub(super) public_keys: Vec<String>,
+    /// The audience of the tokens that it signs.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) audience: String,
+    /// A name in its TLS certificate, such as cn:ci.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minLength" = 1))]
     pub(super) certificate_name: String,
+    /// The login of a shared agent, in place of providers and labels.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) agent: bool,
+    /// Gets its generated secret, which is printed otherwise.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) secret_file: String,
+    /// What the issuer takes away, by provider.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Narrowing>", extend("minProperties" = 1))]
     pub(super) narrow: BTreeMap<String, Map>,
 }
 
-/// A connector.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// A connector, as for `connector create`. Its users are not declared.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "connector", extend("required" = ["name", "type"]))]
 pub(super) struct Connector {
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// The id or an alias of a profile.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) r#type: String,
+    /// Settings that are not secret.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) config: Map,
+    /// The secrets of the app.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) credentials: BTreeMap<String, SecretRef>,
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Box<Refresh>")]
     pub(super) refresh: Option<Box<Refresh>>,
+    /// The scopes that each user grants.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 1))]
     pub(super) scopes: Vec<String>,
+    /// The addresses to which a login may return.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) return_to: Vec<String>,
+    /// The page of your app where a user connects.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) connect_url: String,
+    /// The name of your app on the hosted pages.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) app_name: String,
+    /// Refreshes a connection that nobody reads after this time.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) keep_alive: String,
 }
 
 /// A webhook.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
+#[schemars(rename = "webhook", extend("required" = ["name", "url"]))]
 pub(super) struct Webhook {
+    /// Name within the workspace.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Name")]
     pub(super) name: String,
+    /// The receiver, or a reference if its URL is a secret.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "Receiver")]
     pub(super) url: Option<Receiver>,
+    /// The types of events; all by default.
     #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 1))]
     pub(super) events: Vec<String>,
+    /// Gets its generated secret, which is printed otherwise.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) secret_file: String,
 }
 
 /// The URL of a webhook.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged)]
+#[schemars(inline)]
 pub(super) enum Receiver {
     Plain(String),
     Secret(SecretRef),

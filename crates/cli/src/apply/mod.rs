@@ -7,6 +7,7 @@ mod format;
 mod prune;
 mod request;
 mod schema;
+mod schema_types;
 mod secrets;
 mod send;
 mod view;
@@ -20,6 +21,7 @@ use clap::Args;
 use evermint_client::TokenFile;
 use evermint_core::secret::Secret;
 use evermint_process::duration::Time;
+use evermint_process::exit::NO_OUTCOME;
 use evermint_process::exit::{success_if, usage};
 use evermint_process::stdio::{self, note};
 use evermint_proto::v1;
@@ -27,6 +29,7 @@ use evermint_proto::v1::resource_result::Action;
 
 use self::files::{Files, Kind, ObjectName};
 use self::prune::Obsolete;
+use self::prune::Pruning;
 use self::send::{Sender, is_change};
 use self::view::{Change, Changed, Report};
 use crate::common::context::ClientContext;
@@ -81,7 +84,7 @@ pub struct ApplyArgs {
 
 impl DiffArgs {
     /// Reads the files, and finds their set and the objects to delete.
-    async fn prepare(&self, client: &ClientContext) -> Result<(Files, String, Obsolete)> {
+    async fn prepare(&self, client: &ClientContext) -> Result<(Files, String, Pruning)> {
         let files = Files::read(&self.file, &client.workspace)?;
         let named = self
             .set
@@ -89,8 +92,8 @@ impl DiffArgs {
             .or_else(|| files.set.clone())
             .filter(|set| !set.is_empty());
         let set = named.unwrap_or_else(|| set_of_paths(&self.file));
-        let obsolete = match (self.prune, set.is_empty()) {
-            (false, _) => Obsolete::new(),
+        let pruning = match (self.prune, set.is_empty()) {
+            (false, _) => Pruning::default(),
             (true, false) => prune::plan(&files, &set, client).await?,
             (true, true) => {
                 return Err(usage(
@@ -98,7 +101,7 @@ impl DiffArgs {
                 ));
             }
         };
-        Ok((files, set, obsolete))
+        Ok((files, set, pruning))
     }
 
     /// Shows what `apply` would change.
@@ -113,7 +116,14 @@ impl DiffArgs {
     }
 
     async fn compare(&self, client: &ClientContext) -> Result<Report> {
-        let (files, set, obsolete) = self.prepare(client).await?;
+        let (
+            files,
+            set,
+            Pruning {
+                obsolete,
+                left_alone,
+            },
+        ) = self.prepare(client).await?;
         let plan = Sender {
             files: &files,
             set: &set,
@@ -127,7 +137,7 @@ impl DiffArgs {
             .iter()
             .filter_map(|(name, result)| changed(name, result.action(), result))
             .collect();
-        let warnings = warn(&files, &plan);
+        let warnings = warn(&files, &plan, left_alone);
         let unchanged = plan.len() - changes.len();
         changes.extend(obsolete.keys().map(|name| deleted(name, &obsolete)));
         Ok(Report {
@@ -144,9 +154,16 @@ impl ApplyArgs {
     /// Makes the cluster match the files.
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
         let Some(args) = self.files.filter(|_| !self.schema) else {
-            return stdio::write(schema::SCHEMA).map(|()| ExitCode::SUCCESS);
+            return stdio::write(&format!("{:#}\n", *schema::SCHEMA)).map(|()| ExitCode::SUCCESS);
         };
-        let (files, set, obsolete) = args.prepare(client).await?;
+        let (
+            files,
+            set,
+            Pruning {
+                obsolete,
+                left_alone,
+            },
+        ) = args.prepare(client).await?;
         let sender = Sender {
             files: &files,
             set: &set,
@@ -159,7 +176,7 @@ impl ApplyArgs {
         if !problems.is_empty() {
             return Err(files::refusal(&problems));
         }
-        let warnings = warn(&files, &plan);
+        let warnings = warn(&files, &plan, left_alone);
         let grants: Vec<_> = obsolete
             .iter()
             .filter(|(_, has_grant)| **has_grant)
@@ -180,21 +197,26 @@ impl ApplyArgs {
             if strategies
                 .any(|change| is_without_grant(&change.to) && !is_without_grant(&change.from))
             {
-                ConsentArgs { yes: self.yes }.ask(&format!("the grant of {name}"))?;
+                ConsentArgs { yes: self.yes }.ask(&format!("the grant of {name}"), client)?;
             }
         }
         let mut changes = Vec::new();
+        let mut has_failed = false;
         let mut result = sender
             .execute(&plan, |name, result| {
                 let planned = &plan[name];
+                has_failed |= !result.problems.is_empty() && !result.pending;
+
                 // After a lost answer, the repeated call finds the change done.
                 let (action, told) = match result.action() {
                     Action::Unchanged => (planned.action(), planned),
+                    _ if result.pending => (planned.action(), planned),
                     action => (action, &result),
                 };
                 let Some(mut changed) = changed(name, action, told) else {
                     return;
                 };
+                changed.pending = result.pending;
                 if name.kind.has_secret() && action == Action::Create {
                     keep_secret(
                         &mut changed,
@@ -212,6 +234,9 @@ impl ApplyArgs {
             .await;
         }
         let unchanged = plan.values().filter(|result| !is_change(result)).count();
+        let is_pending = |kind| changes.iter().any(|c| c.pending && c.object.kind == kind);
+        let is_undecided = is_pending(Kind::Provider) && !has_failed;
+        let awaits_connector = self.wait.is_some() && is_pending(Kind::Connector);
         let has_mints = changes
             .iter()
             .any(|c| c.object.kind == Kind::Provider && c.action != Change::Delete);
@@ -222,7 +247,18 @@ impl ApplyArgs {
             changes,
             unchanged,
         })?;
+
+        if is_undecided {
+            note(
+                "apply stopped: a change is pending; run it again when the new material has minted",
+            );
+            return Ok(ExitCode::from(NO_OUTCOME));
+        }
         result.context("apply stopped")?;
+        if awaits_connector {
+            return Ok(ExitCode::from(NO_OUTCOME));
+        }
+
         if let Some(bound) = self.wait {
             return wait::for_mints(&files, bound, client).await;
         }
@@ -236,14 +272,15 @@ impl ApplyArgs {
 }
 
 /// Shows the warnings of a plan, and returns them.
-fn warn(files: &Files, plan: &conflicts::Results<'_>) -> Vec<String> {
+fn warn(files: &Files, plan: &conflicts::Results<'_>, left_alone: Vec<String>) -> Vec<String> {
     let all = plan.iter().flat_map(|(name, result)| {
         result
             .warnings
             .iter()
             .map(move |warning| format!("{}: {name}: {warning}", files.objects[*name].place("")))
     });
-    all.inspect(|warning| note(&format!("warning: {warning}")))
+    all.chain(left_alone)
+        .inspect(|warning| note(&format!("warning: {warning}")))
         .collect()
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
-use evermint_process::stdio::note;
+
 use evermint_proto::v1;
 use tonic::Code;
 
@@ -18,8 +18,16 @@ const TOGETHER: usize = 64;
 /// The objects to delete, each with whether it has a grant.
 pub(super) type Obsolete = BTreeMap<ObjectName, bool>;
 
+/// What `--prune` does with the objects of a set that no file declares.
+#[derive(Default)]
+pub(super) struct Pruning {
+    pub(super) obsolete: Obsolete,
+    /// Warnings about the objects that are outside the workspaces of this run.
+    pub(super) left_alone: Vec<String>,
+}
+
 /// Finds the objects to delete. Fails if one of them is still needed.
-pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Result<Obsolete> {
+pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Result<Pruning> {
     if files.workspaces.is_empty() {
         let problem =
             "the input declares nothing; to prune all objects of the set, write `providers: []`";
@@ -32,12 +40,7 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         .map(|stored| stored.workspace.as_str())
         .filter(|workspace| !workspace.is_empty())
         .collect();
-    if !elsewhere.is_empty() {
-        let names = Vec::from_iter(elsewhere.iter().copied()).join(", ");
-        note(&format!(
-            "the set also has objects in workspaces that this run does not prune: {names}"
-        ));
-    }
+
     let new = files
         .objects
         .iter()
@@ -113,10 +116,29 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
             ));
         }
     }
-    match problems.is_empty() {
-        true => Ok(obsolete),
-        false => Err(refusal(&problems)),
+    if !problems.is_empty() {
+        return Err(refusal(&problems));
     }
+
+    let mut kept: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (name, object) in &stored {
+        let is_handled = files.objects.contains_key(name)
+            || obsolete.contains_key(name)
+            || renamed.contains(name);
+        if object.set == set && !is_handled {
+            kept.entry(&name.workspace)
+                .or_default()
+                .push(name.to_string());
+        }
+    }
+    let left_alone = kept.values().map(|names| {
+let names = names.join(", ");
+format!("the set also has objects that this run does not prune: {names}; to delete them, declare their workspace with `providers: []`")
+});
+    Ok(Pruning {
+        obsolete,
+        left_alone: left_alone.collect(),
+    })
 }
 
 /// The objects of all workspaces if the caller may read them, since each workspace can use a profile of the platform.

@@ -7,11 +7,11 @@ use evermint_profiles::yaml::{YamlKey, YamlNode, YamlValue};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-/// The schema, for editors.
-pub const SCHEMA: &str = include_str!("schema.json");
+use super::format::Document;
 
-static PARSED: LazyLock<Value> =
-    LazyLock::new(|| serde_json::from_str(SCHEMA).expect("the schema is JSON"));
+/// The schema of a document, which editors use too.
+pub(super) static SCHEMA: LazyLock<Value> =
+    LazyLock::new(|| schemars::schema_for!(Document).to_value());
 
 /// The fields of a profile's endpoint that take access away.
 const ENDPOINT_RESTRICTIONS: [&str; 4] = ["access", "rules", "deny_rules", "path"];
@@ -28,11 +28,11 @@ pub(super) fn read<T: DeserializeOwned>(
     let value = match list {
         Some(list) => convert(
             node,
-            &PARSED["properties"][list]["items"],
+            &SCHEMA["properties"][list]["items"],
             &format!("each entry of {list}"),
             &mut mistakes,
         ),
-        None => convert(node, &PARSED, "the document", &mut mistakes),
+        None => convert(node, &SCHEMA, "the document", &mut mistakes),
     };
     if !mistakes.is_empty() {
         return Err(mistakes);
@@ -43,7 +43,7 @@ pub(super) fn read<T: DeserializeOwned>(
 fn resolved(schema: &Value) -> &Value {
     let target = schema["$ref"]
         .as_str()
-        .and_then(|r| PARSED.pointer(&r[1..]));
+        .and_then(|r| SCHEMA.pointer(&r[1..]));
     target.unwrap_or(schema)
 }
 
@@ -84,7 +84,7 @@ fn convert(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mista
             let convert = |item| convert(item, &schema["items"], &name, mistakes);
             items.iter().map(convert).collect()
         }
-        (_, Some("object")) if *schema == PARSED["$defs"]["secret"] => wrong(
+        (_, Some("object")) if *schema == SCHEMA["$defs"]["secret"] => wrong(
             "a reference, such as {file: key.txt}, {env: NAME} or {command: [pass, show, key]}; secrets do not stand in these files",
         ),
         (_, Some("object")) => wrong("a mapping"),

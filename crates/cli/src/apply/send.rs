@@ -187,7 +187,7 @@ impl<'f> Sender<'f> {
             batch.retain(|name| {
                 results
                     .get(name)
-                    .is_none_or(|r| r.action() == Action::Retry)
+                    .is_none_or(|r| r.action() == Action::Retry && !r.pending)
             });
             if batch.is_empty() || Instant::now() > until {
                 return Ok(results);

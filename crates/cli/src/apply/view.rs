@@ -27,6 +27,8 @@ pub(super) struct Changed {
     pub(super) fields: Vec<v1::ResourceChange>,
     /// It is a provider whose grant is deleted.
     pub(super) has_grant: bool,
+    /// The change applies when its new material has minted.
+    pub(super) pending: bool,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) client_id: String,
     #[serde(skip_serializing_if = "String::is_empty")]
@@ -42,6 +44,7 @@ impl Changed {
             action,
             fields: Vec::new(),
             has_grant: false,
+            pending: false,
             client_id: String::new(),
             client_secret: String::new(),
             client_secret_file: None,
@@ -70,6 +73,8 @@ impl Render for Report {
             };
             let grant = if changed.has_grant {
                 ", with its grant"
+            } else if changed.pending {
+                " (pending until its new material has minted)"
             } else {
                 ""
             };
@@ -105,7 +110,12 @@ impl Render for Report {
                 page.line(format!("    {secret}: in {}", path.display()));
             }
         }
-        let count = |action| self.changes.iter().filter(|c| c.action == action).count();
+        let count = |action| {
+            self.changes
+                .iter()
+                .filter(|c| c.action == action && !c.pending)
+                .count()
+        };
         let (new, other, gone) = (
             count(Change::Create),
             count(Change::Update),

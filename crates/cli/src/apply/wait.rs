@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use evermint_core::change::NO_LOGIN;
+use evermint_core::mint::FailureKind;
 use evermint_process::duration::Time;
 use evermint_process::exit::{NO_OUTCOME, success_if};
 use evermint_process::stdio::note;
@@ -14,6 +14,7 @@ use evermint_report::words::text_or;
 use super::files::{Files, Kind, ObjectName};
 use crate::common::context::ClientContext;
 use crate::common::{PAGE, all_pages};
+use crate::refresh::mint_outcome::has_cause;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -79,7 +80,7 @@ async fn without_token(
                 name: status.provider.clone(),
             };
             let is_done = status.verdict() == Verdict::Fresh
-                || status.cause == NO_LOGIN
+                || has_cause(&status, FailureKind::NoLogin)
                 || status.strategy == "external";
             if !is_done && files.objects.contains_key(&name) {
                 open.push((name, status));

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result};
 use clap::{Args, Subcommand};
 use evermint_core::cluster_issuer::{DISCOVERY_PATH, JWKS_PATH};
+use evermint_minter::WebClient;
 use evermint_process::duration::Time;
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
@@ -15,6 +16,8 @@ use evermint_report::words::text_or;
 use crate::common::ReadArgs;
 use crate::common::context::ClientContext;
 use crate::common::out::Render;
+use crate::common::prompt::{confirm, is_interactive};
+use crate::provider::login::discover;
 
 #[derive(Debug, Subcommand)]
 pub enum IdentityCommand {
@@ -38,7 +41,11 @@ pub enum IdentityCommand {
         revoke: bool,
     },
     /// Let the published key sign now.
-    Activate,
+    Activate {
+        /// Activate the key even if it was never exported and is not at the issuer's URL.
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -80,12 +87,17 @@ impl IdentityCommand {
                     .identity;
                 if revoke && identity.iter().any(|identity| identity.exported) {
                     note(
-                        "warning: verifiers trust the old keys until you upload the files of `evermint cluster identity export`",
+                        "warning: verifiers trust the old keys until you upload the files of `evermint cluster identity export`; where you gave a verifier its own copy, `evermint integrate trust --provider NAME` shows how to replace it",
                     );
                 }
                 identity
             }
-            Self::Activate => rotate(None, true, false).await?.identity,
+            Self::Activate { force } => {
+                if !force {
+                    check_next_key(client).await?;
+                }
+                rotate(None, true, false).await?.identity
+            }
         };
         client.out.show(&identity.unwrap_or_default())
     }
@@ -152,7 +164,67 @@ async fn export(out: &Path, client: &ClientContext) -> Result<v1::ClusterIdentit
             identity.issuer
         ));
     }
+
+    // A reader may export too, but only an admin can record it.
+    if identity.keys.iter().any(|key| key.needs_export) {
+        let request = v1::SetClusterIdentityRequest {
+            exported: Some(true),
+            ..Default::default()
+        };
+        let recorded = client
+            .gateways
+            .read_unless(tonic::Code::PermissionDenied, request)
+            .await?;
+        identity = recorded
+            .and_then(|answer| answer.identity)
+            .unwrap_or(identity);
+    }
     Ok(identity)
+}
+
+/// Keeps a key from signing before verifiers can have it, which would make every mint fail.
+async fn check_next_key(client: &ClientContext) -> Result<()> {
+    let identity = get(true, client).await?;
+    let Some(next) = identity
+        .keys
+        .last()
+        .filter(|key| key.needs_export && !key.signs)
+    else {
+        return Ok(());
+    };
+    if published_keys(&identity)
+        .await
+        .is_some_and(|ids| ids.contains(&next.id))
+    {
+        return Ok(());
+    }
+
+    let problem = format!(
+        "key {} was never exported and is not at {}{JWKS_PATH}, so verifiers would reject it",
+        next.id, identity.issuer
+    );
+    if is_interactive() {
+        return confirm(&format!("The {problem}. Activate it anyway?"));
+    }
+    Err(advised(
+        problem,
+        "run `evermint cluster identity export` and upload the files first, or add --force",
+    ))
+}
+
+/// The ids of the keys at the issuer's URL. `None` if they cannot be read from this computer.
+async fn published_keys(identity: &v1::ClusterIdentity) -> Option<Vec<String>> {
+    let web = WebClient::new(&discover::here().ok()?).ok()?;
+    let body = web
+        .get(&format!("{}{JWKS_PATH}", identity.issuer))
+        .await
+        .ok()?;
+    let jwks: serde_json::Value = serde_json::from_slice(&body).ok()?;
+    jwks["keys"]
+        .as_array()?
+        .iter()
+        .map(|key| Some(key["kid"].as_str()?.to_owned()))
+        .collect()
 }
 
 impl Render for v1::ClusterIdentity {

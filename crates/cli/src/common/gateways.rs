@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -52,6 +52,10 @@ pub struct Gateways {
     current: AtomicUsize,
     /// The position of this command's newest write, which its later calls have to see.
     written: AtomicU64,
+    /// The context that the gateways come from.
+    context: Option<String>,
+    /// Whether the next destructive call reports which cluster it went to.
+    reports_cluster: AtomicBool,
 }
 
 struct Gateway {
@@ -64,8 +68,8 @@ struct Gateway {
 #[derive(Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Client options")]
 pub struct ClientArgs {
-    /// The stored context that has the other client options; empty for none. EVERMINT_CONTEXT sets it too. Without it and
-    /// --gateway, the current one.
+    /// Context that supplies the gateway, CA, credentials and workspace; empty for none. The flag takes precedence over
+    /// environment variables. Default: EVERMINT_CONTEXT, or the current context if no gateway is given.
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
     /// Gateways, separated by commas; if one cannot be reached, the next one is used.
@@ -106,6 +110,9 @@ pub struct ClientArgs {
     /// Time for one call.
     #[arg(long, global = true, default_value = "30s", value_name = "TIME")]
     pub deadline: Time,
+    /// Whether destructive calls report their cluster on standard error.
+    #[arg(skip)]
+    pub reports_cluster: bool,
 }
 
 impl ClientArgs {
@@ -248,6 +255,8 @@ impl Gateways {
             token_file: args.admin_token_file.clone(),
             current: AtomicUsize::new(0),
             written: AtomicU64::new(0),
+            context: args.context.clone(),
+            reports_cluster: AtomicBool::new(args.reports_cluster),
         })
     }
 
@@ -286,6 +295,10 @@ impl Gateways {
         request: M,
     ) -> Result<Response<M::Response>, Status> {
         let response = unary(wire, request).await?;
+        if is_destructive(M::PATH) && self.reports_cluster.swap(false, Ordering::Relaxed) {
+            evermint_process::stdio::note(&format!("cluster: {}", self.cluster()));
+        }
+
         let position = response.metadata().get(metadata::POSITION);
         let position = position.and_then(|value| value.to_str().ok()?.parse().ok());
         self.written
@@ -334,6 +347,14 @@ impl Gateways {
         call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
         self.attempt(true, call).await
+    }
+
+    /// The cluster as the operator knows it: its gateway and its context.
+    pub(crate) fn cluster(&self) -> String {
+        match &self.context {
+            Some(name) => format!("{} (context {name})", self.first()),
+            None => self.first().to_owned(),
+        }
     }
 
     /// The URL of the gateway that is asked first.
@@ -393,6 +414,13 @@ impl Gateways {
         }
         Err(no_gateway_error(&missed))
     }
+}
+
+/// Whether the method at this path deletes an object or withdraws access.
+fn is_destructive(path: &str) -> bool {
+    ["/Delete", "/Detach", "/Remove", "/Revoke"]
+        .iter()
+        .any(|verb| path.contains(verb))
 }
 
 /// Whether another gateway may be asked after a failed call. A `safe` call changes nothing.

@@ -5,6 +5,15 @@ use std::io::{IsTerminal, Write};
 use anyhow::{Context, Result, bail};
 use evermint_process::exit::usage;
 
+/// Whether a person typed this command at a terminal.
+///
+/// A script inherits the terminal too. But only an interactive shell makes each command the leader of a process group.
+pub(crate) fn is_interactive() -> bool {
+    std::io::stdin().is_terminal()
+        && std::io::stderr().is_terminal()
+        && rustix::process::getpgrp() == rustix::process::getpid()
+}
+
 /// Asks the operator on the terminal for confirmation.
 pub(crate) fn confirm(question: &str) -> Result<()> {
     let stdin = std::io::stdin();

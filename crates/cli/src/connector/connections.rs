@@ -112,7 +112,8 @@ pub(super) async fn rotate(args: UserArgs, client: &ClientContext) -> Result<Exi
 
 pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> Result<ExitCode> {
     let UserArgs { connector, user } = args.of;
-    args.consent.ask(&format!("the grant of user {user}"))?;
+    args.consent
+        .ask(&format!("the grant of user {user}"), client)?;
     if args.no_revoke {
         client.require_option("--no-revoke").await?;
     }

@@ -25,7 +25,7 @@ pub(super) const EXAMPLES: &str = r#"Each line of FILE is a JSON object. Optiona
 A login that gave no refresh token has access_token in its place, and expires_at if that ends.
 
 Stop the system that has refreshed these tokens first: many issuers end a grant whose refresh token
-is used twice. Users who have a connection are skipped, so the command may be repeated."#;
+is used twice. Users who have a connection, or were disconnected, are skipped, so the command may be repeated."#;
 
 /// The largest file, in bytes.
 const FILE_MAX: usize = 1 << 30;
@@ -151,7 +151,7 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
     let (imported, skipped) = (total.imported, total.skipped);
     client.out.show_as(&total, |page| {
         page.line(format!(
-            "{imported} imported, {skipped} skipped because they have a connection"
+            "{imported} imported, {skipped} skipped because they have a connection or were disconnected"
         ));
     })
 }

@@ -172,7 +172,10 @@ impl ConnectorCommand {
                 consent,
             } => {
                 if delete_connections {
-                    consent.ask(&format!("the grants of all users of {}", names.join(", ")))?;
+                    consent.ask(
+                        &format!("the grants of all users of {}", names.join(", ")),
+                        client,
+                    )?;
                 }
                 delete(names, delete_connections, no_revoke, client).await?;
             }
@@ -275,12 +278,19 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
             "nothing to change: give --credential, --scope, --return-to, …",
         ));
     }
-    let done = format!("connector {} updated", args.name);
+    let name = args.name.clone();
     (request.workspace, request.name) = (client.workspace.clone(), args.name);
     (request.expected_version, request.skip_check) = (args.if_version, args.no_check);
-    client
-        .out
-        .report(&done, &client.gateways.write(request).await?)
+
+    let answer = client.gateways.write(request).await?;
+    let done = if answer.pending {
+        format!(
+            "the change of connector {name} is pending: it could not be tested yet, and applies when a user's connection has minted with it"
+        )
+    } else {
+        format!("connector {name} updated")
+    };
+    client.out.report(&done, &answer)
 }
 
 async fn delete(

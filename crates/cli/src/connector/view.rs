@@ -58,6 +58,21 @@ impl Render for v1::Connector {
             ("version", self.version.into()),
             ("created", absolute(self.created_at_ms).into()),
         ]);
+        if self.change_pending {
+            fields.push((
+                "change",
+                Cell::new(
+                    "pending until a user's connection has minted with it",
+                    Tone::Warn,
+                ),
+            ));
+        }
+        if !self.rejected_change.is_empty() {
+            fields.push((
+                "rejected change",
+                Cell::new(self.rejected_change.clone(), Tone::Bad),
+            ));
+        }
         page.fields(&fields);
         for finding in of_connector(self) {
             page.line(finding.cell());

@@ -1,6 +1,7 @@
 //! `evermint context` and `evermint whoami`: gateway, CA, login and workspace under a name.
 
 mod choice;
+mod membership;
 mod store;
 mod view;
 
@@ -41,12 +42,10 @@ pub enum ContextCommand {
 }
 
 impl ContextCommand {
-    pub fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<()> {
+    pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<()> {
         let contexts = match self {
             Self::List => Contexts::load(),
-            Self::Set { name } => {
-                Contexts::change(|all| set(all, name.to_string(), client.clone(), given))
-            }
+            Self::Set { name } => set(name.to_string(), client.clone(), given.clone()).await,
             Self::Use { name } => Contexts::change(|all| {
                 all.named(&name)?;
                 all.current = Some(name);
@@ -71,25 +70,42 @@ pub(crate) fn login_files() -> Vec<PathBuf> {
         .collect()
 }
 
-fn set(
-    all: &mut Contexts,
-    name: String,
-    mut client: ClientArgs,
-    given: &GivenOptions,
-) -> Result<()> {
-    if all.contexts.is_empty() {
-        all.current = Some(name.clone());
+async fn set(name: String, mut client: ClientArgs, mut given: GivenOptions) -> Result<Contexts> {
+    // Editing one option must not point the context at the cluster in the environment.
+    let options = [
+        "gateway",
+        "workspace",
+        "tls_ca",
+        "admin_token_file",
+        "client_cert",
+    ];
+    let is_edit = options.iter().any(|option| given.is_flag(option));
+    if is_edit && let Some(stored) = Contexts::load()?.contexts.get(&name) {
+        client.prefer_context(stored, &mut given)?;
     }
-    if let Some(stored) = all.contexts.remove(&name) {
-        client.complete(stored, given);
-    }
-    // Checks the URLs and reads the files, without a call.
-    Gateways::new(&client)?;
-    client.authority()?;
-    let workspace = client.workspace.parse::<Workspace>();
-    workspace.map_err(|problem| usage(format!("--workspace {problem}")))?;
-    all.contexts.insert(name, settings(&client)?);
-    Ok(())
+    client.prefer_gateway_flag(&mut given).await?;
+
+    let contexts = Contexts::change(|all| {
+        if all.contexts.is_empty() {
+            all.current = Some(name.clone());
+        }
+        if let Some(stored) = all.contexts.remove(&name) {
+            client.complete(stored, &given);
+        }
+
+        // Checks the URLs and reads the files, without a call.
+        Gateways::new(&client)?;
+        client.authority()?;
+        let workspace = client.workspace.parse::<Workspace>();
+        workspace.map_err(|problem| usage(format!("--workspace {problem}")))?;
+
+        all.contexts.insert(name, settings(&client)?);
+        Ok(())
+    })?;
+
+    // A context can be set up before its cluster is running, so this may fail.
+    membership::remember(&client).await;
+    Ok(contexts)
 }
 
 /// The options, with paths that are valid in any directory.

@@ -32,8 +32,14 @@ pub(super) struct StoredContext {
     pub(super) client_key: Option<PathBuf>,
 }
 
+impl StoredContext {
+    pub(super) fn has_credentials(&self) -> bool {
+        self.admin_token_file.is_some() || self.client_cert.is_some()
+    }
+}
+
 /// By the XDG Base Directory Specification, which ignores a relative path.
-fn path() -> Option<PathBuf> {
+pub(super) fn path() -> Option<PathBuf> {
     let named = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from);
     let config = named.filter(|dir| dir.is_absolute());
     let config = config.or_else(|| Some(std::env::home_dir()?.join(".config")))?;

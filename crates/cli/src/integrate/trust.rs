@@ -16,7 +16,9 @@ use serde_json::{Value, json};
 
 use crate::cluster::identity;
 use crate::common::context::ClientContext;
+use crate::common::queries;
 use crate::helpers::source::quoted;
+use crate::provider::calls;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Verifier {
@@ -56,7 +58,8 @@ pub(super) async fn commands(
         }
         None => Some(client.gateways.read(request).await?),
     };
-    if found.is_none() {
+    let exists = found.is_some();
+    if !exists {
         note(&format!(
             "There is no provider {provider} yet; this is the trust for one of that name."
         ));
@@ -79,12 +82,28 @@ pub(super) async fn commands(
     };
     match verifier {
         Some(Verifier::Aws) => trust.aws(),
-        Some(Verifier::Google) => Ok(trust.google()),
+        Some(Verifier::Google) => { let project = if exists { google_project(provider, client).await? } else { None }; Ok(trust.google(project.as_deref())) },
         Some(Verifier::Azure) => Ok(trust.azure()),
         Some(Verifier::Anthropic) => trust.anthropic(),
         Some(Verifier::Openai) => Ok(trust.values("In the settings of your OpenAI organization, add a workload identity provider, and one mapping of sub to a service account", audience_at("https://auth.openai.com"))),
         None => Ok(trust.values("Let the issuer accept RS256 tokens with exactly these claims", default_audience(refresh.strategy.parse().unwrap_or(Strategy::OAuth2JwtBearer), &trust.token_url))),
     }
+}
+
+/// The project whose APIs a provider calls. Google recommends keeping the identity pool in another one.
+async fn google_project(provider: &str, client: &ClientContext) -> Result<Option<String>> {
+    let provider = queries::provider(provider, true, client)
+        .await?
+        .provider
+        .unwrap_or_default();
+    let profile = calls::profile(&provider.r#type, client).await?;
+    let key = profile
+        .config
+        .iter()
+        .find(|key| key.is_called("project_id"));
+    Ok(key
+        .and_then(|key| key.value(&provider.config))
+        .map(str::to_owned))
 }
 
 fn audience_at(url: &str) -> &str {
@@ -163,11 +182,13 @@ aws iam create-role --path "${{ROLE%/*}}/" --role-name "${{ROLE##*/}}" \
         ))
     }
 
-    fn google(&self) -> String {
+    fn google(&self, project: Option<&str>) -> String {
         let pool = self.variable("AUDIENCE", "audience", "//iam.googleapis.com/projects/NUMBER/locations/global/workloadIdentityPools/POOL/providers/NAME");
         let (issuer, subject) = (quoted(&self.identity.issuer), quoted(&self.subject));
         let (mut keys, mut options) = (String::new(), String::new());
+        let mut replacement = "";
         if self.identity.exported {
+            replacement = GOOGLE_KEY_REPLACEMENT;
             keys = format!(
                 "printf %s {} > evermint-jwks.json\n",
                 quoted(&self.identity.jwks)
@@ -179,8 +200,11 @@ aws iam create-role --path "${{ROLE%/*}}/" --role-name "${{ROLE##*/}}" \
                 .get(AUDIENCE)
                 .map(|own| format!(" --allowed-audiences={}", quoted(own))),
         );
+
+        let project =
+            project.map_or_else(|| "\"$PROJECT\"".to_owned(), |id| quoted(id).to_string());
         let grant = self.material.get("service_account_email").map_or_else(
-            || "# The role that sandboxes need; this one is for Vertex AI.\ngcloud projects add-iam-policy-binding \"$PROJECT\" --role=roles/aiplatform.user".to_owned(),
+            || format!("# The role that sandboxes need; this one is for Vertex AI.\ngcloud projects add-iam-policy-binding {project} --role=roles/aiplatform.user"),
             |email| format!("gcloud iam service-accounts add-iam-policy-binding {} --role=roles/iam.workloadIdentityUser", quoted(email)),
         );
         format!(
@@ -191,7 +215,7 @@ PROJECT=$(gcloud projects describe "${{NUMBER%%/*}}" --format='value(projectId)'
 {keys}gcloud iam workload-identity-pools create "${{POOL##*/}}" --project="$PROJECT" --location=global
 gcloud iam workload-identity-pools providers create-oidc "${{AUDIENCE##*/}}" --project="$PROJECT" --location=global \
   --workload-identity-pool="${{POOL##*/}}" --issuer-uri={issuer} --attribute-mapping=google.subject=assertion.sub{options}
-{grant} \
+{replacement}{grant} \
   --member="principal:$POOL/subject/"{subject}
 "#
         )
@@ -226,13 +250,18 @@ gcloud iam workload-identity-pools providers create-oidc "${{AUDIENCE##*/}}" --p
             "param.workspace_id",
             "the id of a workspace at Anthropic",
         );
+        let replacement = if self.identity.exported {
+            "# Anthropic keeps this copy of the keys. After each key rotation, update the issuer with the new --jwks.\n"
+        } else {
+            ""
+        };
         let (issuer, name) = (quoted(&self.identity.issuer), self.name());
         Ok(format!(
             r#"{account}
 {workspace}
 # Once for each organization, after `ant auth login --scope org:admin`.
 ant beta:organization:federation:issuers create --name evermint --issuer-url {issuer} --jwks {jwks}
-# Its id is the provider's federation_rule_id.
+{replacement}# Its id is the provider's federation_rule_id.
 ant beta:organization:federation:rules create --name {name} --issuer-id "${{ISSUER_ID:?set it to the id of the issuer}}" \
   --workspace-id "$WORKSPACE_ID" --oauth-scope workspace:inference \
   --match {rule} --target {target}
@@ -258,6 +287,13 @@ ant beta:organization:federation:rules create --name {name} --issuer-id "${{ISSU
         format!("# {step}.\n{}\n", Vec::from_iter(lines).join("\n"))
     }
 }
+
+/// Google never reads the issuer's URL once it has a copy of the keys, so a revoked key stays valid until this is run.
+const GOOGLE_KEY_REPLACEMENT: &str = r#"# Google uses this copy of the keys instead of the issuer's URL. If that URL is public, leave out --jwk-json-path.
+# Otherwise, print these commands again after each key rotation, and replace the copy:
+#   gcloud iam workload-identity-pools providers update-oidc "${AUDIENCE##*/}" --project="$PROJECT" --location=global \
+#     --workload-identity-pool="${POOL##*/}" --jwk-json-path=evermint-jwks.json
+"#;
 
 /// Marks the place of a variable in JSON. No material has control characters.
 const SLOT: &str = "\x7f";

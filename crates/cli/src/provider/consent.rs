@@ -1,16 +1,15 @@
 //! The question before a command destroys a grant.
 
-use std::io::IsTerminal as _;
-
 use anyhow::Result;
 use clap::Args;
-use evermint_core::change::NO_LOGIN;
+use evermint_core::mint::FailureKind;
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
 use tonic::Code;
 
 use crate::common::context::ClientContext;
-use crate::common::prompt::confirm;
+use crate::common::prompt::{confirm, is_interactive};
+use crate::refresh::mint_outcome::has_cause;
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ConsentArgs {
@@ -22,14 +21,15 @@ pub struct ConsentArgs {
 impl ConsentArgs {
     /// Scripts are not asked.
     fn asks(self) -> bool {
-        !self.yes && std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
+        !self.yes && is_interactive()
     }
 
     /// Asks before `grants` are deleted.
-    pub(crate) fn ask(self, grants: &str) -> Result<()> {
+    pub(crate) fn ask(self, grants: &str, client: &ClientContext) -> Result<()> {
         if self.asks() {
             confirm(&format!(
-                "This deletes {grants}. Only a new login brings a grant back. Continue?"
+                "This deletes {grants} in the cluster at {}. Only a new login brings a grant back. Continue?",
+                client.gateways.cluster()
             ))?;
         }
         Ok(())
@@ -55,7 +55,7 @@ impl ConsentArgs {
                 .flat_map(|found| &found.refreshes)
                 .any(has_grant)
             {
-                self.ask(&format!("the grant of provider {provider}"))?;
+                self.ask(&format!("the grant of provider {provider}"), client)?;
             }
         }
         Ok(())
@@ -63,7 +63,7 @@ impl ConsentArgs {
 }
 
 fn has_grant(status: &v1::RefreshStatus) -> bool {
-    status.cause != NO_LOGIN
+    !has_cause(status, FailureKind::NoLogin)
         && (status
             .strategy
             .parse()

@@ -35,9 +35,14 @@ pub async fn show_minted(
             .provider
             .unwrap_or_default();
     }
-    let done = match missed.iter().any(|(end, _)| *end == MintOutcome::Rejected) {
-        true => format!("provider {name} keeps the material that works"),
-        false => format!("provider {name} {done}"),
+
+    let has = |outcome| missed.iter().any(|(end, _)| *end == outcome);
+    let done = if has(MintOutcome::Rejected) {
+        format!("provider {name} keeps the material that works")
+    } else if has(MintOutcome::Pending) {
+        format!("provider {name} is unchanged so far: the change is pending")
+    } else {
+        format!("provider {name} {done}")
     };
     client.out.report(&done, &written)?;
     let mut code = ExitCode::SUCCESS;

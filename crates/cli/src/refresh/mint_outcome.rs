@@ -4,6 +4,8 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use evermint_core::legacy_causes;
+use evermint_core::mint::FailureKind;
 use evermint_process::duration::Time;
 use evermint_process::exit::NO_OUTCOME;
 use evermint_proto::v1;
@@ -35,6 +37,8 @@ pub(crate) enum MintOutcome {
     /// The mint of a change failed, and the refresh is as it was before.
     #[strum(serialize = "failed")]
     Rejected,
+    /// A change could not be tested yet. It applies when it has minted.
+    Pending,
     /// Its outcome is unknown.
     InDoubt,
     /// The refresh was reconfigured or deleted first.
@@ -50,6 +54,9 @@ impl MintOutcome {
             Self::Minted => format!("{what} minted"),
             Self::Failed => format!("{what} could not be minted"),
             Self::Rejected => format!("{what} was not changed"),
+            Self::Pending => {
+                format!("the change of {what} is pending, and applies when it has minted")
+            }
             Self::InDoubt => format!("{what} is in doubt: the outcome of its mint is unknown"),
             Self::Voided => format!("{what} was reconfigured or deleted meanwhile"),
             Self::Due => format!("{what} is due; no outcome within {bound}"),
@@ -61,7 +68,7 @@ impl MintOutcome {
         match self {
             Self::Minted => ExitCode::SUCCESS,
             Self::Failed | Self::Rejected | Self::Voided => ExitCode::FAILURE,
-            Self::InDoubt | Self::Due => ExitCode::from(NO_OUTCOME),
+            Self::Pending | Self::InDoubt | Self::Due => ExitCode::from(NO_OUTCOME),
         }
     }
 
@@ -100,6 +107,11 @@ pub(crate) async fn wait_for_mint(
     position: u64,
     bound: Time,
 ) -> Result<(MintOutcome, v1::RefreshStatus)> {
+    // No mint tests a change before the operator has allowed the use of a restored token.
+    if requested.change_pending && requested.stopped_by_restore {
+        return Ok((MintOutcome::Pending, requested.clone()));
+    }
+
     let started = Instant::now();
     let mut line = ProgressLine::default();
     let mut newest = None;
@@ -118,6 +130,13 @@ pub(crate) async fn wait_for_mint(
                 return Ok((MintOutcome::Rejected, status));
             }
             let end = MintOutcome::of(&status, requested.authorization_epoch);
+            if requested.change_pending
+                && status.change_pending
+                && end.is_some_and(|end| end != MintOutcome::Minted)
+            {
+                return Ok((MintOutcome::Pending, status));
+            }
+
             let is_early =
                 |end: &_| *end == MintOutcome::Minted && is_taken_over(&status, requested);
             if let Some(end) = end.filter(|end| !is_early(end)) {
@@ -132,7 +151,23 @@ pub(crate) async fn wait_for_mint(
         line.show(&progress(newest.as_ref(), elapsed));
         tokio::time::sleep(POLL_INTERVAL.min(bound.get() - elapsed)).await;
     };
-    Ok((end, newest.unwrap_or_else(|| requested.clone())))
+
+    let status = newest.unwrap_or_else(|| requested.clone());
+    let is_pending = end == MintOutcome::Due
+        && (status.on_trial || (requested.change_pending && status.change_pending));
+    Ok((
+        if is_pending {
+            MintOutcome::Pending
+        } else {
+            end
+        },
+        status,
+    ))
+}
+
+/// Whether a status has this cause. Replicas before 0.1.4 send only its text.
+pub(crate) fn has_cause(status: &v1::RefreshStatus, kind: FailureKind) -> bool {
+    status.cause_kind == kind.as_str() || legacy_causes::of_status(&status.cause) == kind
 }
 
 fn progress(status: Option<&v1::RefreshStatus>, elapsed: Duration) -> String {

@@ -342,11 +342,13 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
     }
     let view = RefreshView::new(answer.status, answer.position);
     // A new grant, or a new request for the stored one, is given up if it does not mint.
-    let is_tested = view.refresh.on_trial || view.refresh.wanted() == v1::Reason::Rotate;
+    let is_tested = view.refresh.on_trial
+        || view.refresh.change_pending
+        || view.refresh.wanted() == v1::Reason::Rotate;
     let wait = wait.or(is_tested.then_some(WAIT));
     let next = match (view.refresh.wanted(), wait) {
         // Only times have changed, or the operator gave the expiry of the current value.
-        (v1::Reason::Due, _) => "",
+        (v1::Reason::Due, _) if !is_tested => "",
         (_, Some(wait)) => return await_mint(client, view, wait, false).await,
         (v1::Reason::First, None) => "; its first mint is due",
         (_, None) => "",

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use clap::Args;
 use evermint_core::labels::Labels;
+use evermint_core::mint::FailureKind;
 use evermint_process::duration::Time;
 use evermint_proto::v1;
 use evermint_report::page::{Style, wall_ms};
@@ -14,6 +15,7 @@ use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
 use crate::common::{ListArgs, PAGE, ReadArgs, labels, queries};
+use crate::refresh::mint_outcome::has_cause;
 use crate::refresh::view::RefreshList;
 
 #[derive(Args, Debug, Default)]
@@ -178,7 +180,7 @@ async fn one_by_one(
             refresh.workspace.clone_from(&provider.workspace);
             // That release has no field for it.
             refresh.stopped_by_restore = refresh.verdict() == v1::Verdict::NeedsReauthorization
-                && refresh.cause.starts_with("the cluster was restored");
+                && has_cause(&refresh, FailureKind::Restored);
             all.refreshes.push(refresh);
         }
     }

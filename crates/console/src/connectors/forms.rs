@@ -173,8 +173,12 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         keep_alive_ms: typed.is_changed("keep_alive_ms").then_some(keep_alive),
         ..Default::default()
     };
-    visit.call(request).await?;
-    Ok(Done::Page(show::page(&visit, name), "Saved.".to_owned()))
+    let note = if visit.call(request).await?.pending {
+        "The change could not be tested yet. It is pending, and applies when a user's connection has minted with it."
+    } else {
+        "Saved."
+    };
+    Ok(Done::Page(show::page(&visit, name), note.to_owned()))
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {

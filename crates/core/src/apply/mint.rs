@@ -26,6 +26,8 @@ use crate::credential::{
 };
 use crate::doubt::{self, served};
 use crate::id::{CredentialId, TicketId};
+use crate::legacy_causes;
+use crate::mint::FailureKind;
 use crate::mint::{Failure, FailureClass};
 use crate::settings::Settings;
 use crate::time::{UnixMs, millis};
@@ -129,9 +131,11 @@ impl Tx<'_> {
             granted_at,
             ttl_ms: limits.ttl_ms,
             derived: command.derived.clone(),
+            amendment: None,
         }));
         let attempt = credential.attempt;
         self.put_credential(credential);
+        self.assign_amendment(id);
         Ok(Done::Granted { attempt })
     }
 
@@ -144,6 +148,8 @@ impl Tx<'_> {
         if self.revoke_late(id, ticket, Some(mint)) && !self.state.credentials.contains_key(id) {
             return Err(Refusal::Voided);
         }
+        self.judge_success(id, ticket, mint);
+
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer;
@@ -210,6 +216,7 @@ impl Tx<'_> {
         self.put_credential(credential);
         self.audit_mint(id, &ticket, MintEnd::Committed(generation));
         self.apply_waiting(id);
+        self.continue_test(id);
         Ok(Done::Committed(generation))
     }
 
@@ -220,6 +227,10 @@ impl Tx<'_> {
             ref failure,
         } = *command;
         self.revoke_late(id, ticket, None);
+        if let Some(due) = self.judge_failure(id, ticket, failure) {
+            return self.excuse_failure(id, failure, due);
+        }
+
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer.map(|_| Done::Settled);
@@ -259,6 +270,7 @@ impl Tx<'_> {
                 refresh.due_reason = Reason::Retry;
             }
             refresh.health = self.diagnose(&credential, &refresh, failure);
+            refresh.health.kind = self.storable(failure.kind);
             self.check_shrinking(&mut refresh, Err(failure));
         }
         credential.phase = Phase::Idle;
@@ -397,8 +409,16 @@ impl Tx<'_> {
             FailureClass::Throttled => self.health(Verdict::Throttled, cause, remedy),
             FailureClass::UnknownRefusal => self.health(Verdict::Retrying, cause, remedy),
             FailureClass::ConfigRefused => {
-                let mut health = self.health(Verdict::Misconfigured, cause, remedy);
-                if refresh.health.verdict == Verdict::Misconfigured {
+                // Nobody can correct a client that Evermint registered, but a login replaces it.
+                let mut health = if self.kind_of(failure) == FailureKind::InvalidClient
+                    && self.state.has_dynamic_client(credential)
+                {
+                    let remedy = "the issuer no longer knows the client that Evermint registered; log in again to register a new one";
+                    self.health(Verdict::NeedsReauthorization, cause, remedy.to_owned())
+                } else {
+                    self.health(Verdict::Misconfigured, cause, remedy)
+                };
+                if refresh.health.verdict == health.verdict {
                     health.since = refresh.health.since;
                 }
                 let is_confirmed = health.since + refresh::REFUSAL_CONFIRMATION <= self.stamp.at;
@@ -425,6 +445,25 @@ impl Tx<'_> {
             remedy,
             since: self.stamp.at,
             is_final: false,
+            kind: FailureKind::Other,
+        }
+    }
+
+    /// The kind of a failure, as every replica of the cluster understands it.
+    pub(super) fn kind_of(&self, failure: &Failure) -> FailureKind {
+        if self.state.has(Feature::FailureKinds) {
+            failure.kind
+        } else {
+            legacy_causes::of_failure(failure)
+        }
+    }
+
+    /// The kind that a status may store at the cluster's feature level.
+    pub(super) fn storable(&self, kind: FailureKind) -> FailureKind {
+        if self.state.has(Feature::FailureKinds) {
+            kind
+        } else {
+            FailureKind::Other
         }
     }
 

@@ -211,6 +211,8 @@ impl Tx<'_> {
             Command::ExpireSandboxes(_) => self.expire_sandboxes(),
             Command::CreateConnector(c) => self.create_connector(c),
             Command::UpdateConnector(c) => self.update_connector(c),
+            Command::AmendConnector(c) => self.amend_connector(c),
+            Command::DropFailedLogin(c) => changed(self.drop_failed_login(c.id)),
             Command::Connect(c) => self.connect(c),
             Command::ImportConnections(c) => self.import_connections(c),
             Command::DeleteConnection(c) => self.delete_connection(c),

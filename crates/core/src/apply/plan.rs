@@ -8,6 +8,7 @@ use crate::change::NO_LOGIN;
 use crate::command::{ApplyPlan, Command, Done, Kind, Outcome, Refusal, RenameProvider, Waiting};
 use crate::credential::{Credential, Verdict};
 use crate::id::CredentialId;
+use crate::mint::FailureKind;
 use crate::record::Key;
 use crate::spent::{Fingerprint, RETIRED_FOR, RETIRED_MAX, RetiredTokens};
 use crate::version::Feature;
@@ -64,6 +65,7 @@ impl Tx<'_> {
             refresh.health =
                 self.health(Verdict::NeedsReauthorization, NO_LOGIN.to_owned(), remedy);
             refresh.health.is_final = true;
+            refresh.health.kind = self.storable(FailureKind::NoLogin);
             self.put_credential(credential);
         }
         Ok(done)
@@ -85,7 +87,7 @@ impl Tx<'_> {
     }
 
     /// Runs `work` on a copy of the state.
-    fn rehearse<T>(&self, work: impl FnOnce(&mut Tx<'_>) -> T) -> T {
+    pub(super) fn rehearse<T>(&self, work: impl FnOnce(&mut Tx<'_>) -> T) -> T {
         work(&mut Tx {
             state: &mut self.state.clone(),
             stamp: self.stamp,
@@ -200,10 +202,16 @@ impl Tx<'_> {
         self.state.spent.update(was, is);
         let is_deleted =
             is.is_none_or(|is| is.refresh.is_none()) && self.state.has(Feature::KnownTokens);
-        let was = was.filter(|was| is_deleted && !was.is_connection());
-        let Some((was, retired)) = was.zip(was.and_then(RetiredTokens::of)) else {
+        let Some(was) = was else { return };
+        if !is_deleted || (was.is_connection() && !self.state.has(Feature::ConnectionCleanup)) {
+            return;
+        }
+        let provider = self.state.providers.get(&was.id.provider);
+        let Some(retired) = RetiredTokens::of(was, provider.and_then(|provider| provider.user()))
+        else {
             return;
         };
+
         let (index, now) = (&mut self.state.spent, self.stamp.at);
         for id in index.retired.clone().keys().take(EXPIRIES_MAX) {
             if id.0 <= now || index.retired.len() >= RETIRED_MAX {

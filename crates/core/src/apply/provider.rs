@@ -12,6 +12,7 @@ use crate::command::{
 use crate::credential::{Credential, Health, Phase, Reason, Value, Verdict};
 use crate::id::{Attempt, CredentialId, CredentialKey, Generation};
 use crate::kind::ProviderKind;
+use crate::mint::FailureKind;
 use crate::placement::shard_of;
 use crate::provider::{Provider, limit};
 use crate::record::Key;
@@ -318,6 +319,7 @@ impl Tx<'_> {
             remedy: String::new(),
             since: at,
             is_final: false,
+            kind: FailureKind::Other,
         };
     }
 

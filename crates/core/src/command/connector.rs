@@ -1,10 +1,11 @@
 //! Commands for the connections of users, and for hosted logins.
 #![allow(missing_docs, reason = "the names say it")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::UpdateConnector;
 use crate::connector::UserId;
 use crate::connector::login::{Login, LoginId, LoginStage};
 use crate::credential::RefreshConfig;
@@ -83,4 +84,30 @@ impl AdvanceLogin {
         let sealed = sealed.map(Into::into);
         Self { id, from, sealed }
     }
+}
+
+/// Changes the OAuth client of a connector.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AmendConnector {
+    pub update: UpdateConnector,
+    /// The names of the secrets that it adds, replaces or removes.
+    pub changed: BTreeSet<String>,
+    pub rollout: Rollout,
+}
+
+/// How a changed client reaches the users of a connector.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Rollout {
+    /// It is pending until one of these connections has minted with it.
+    TestedBy(Vec<ProviderId>),
+    /// It applies immediately, and cancels pending changes.
+    Untested,
+    /// The issuer has just registered it. New logins use it, and existing grants keep their client id.
+    Registered,
+}
+
+/// Deletes a connection if its first login has failed, so that it has never had a grant.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DropFailedLogin {
+    pub id: ProviderId,
 }

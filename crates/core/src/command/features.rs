@@ -18,6 +18,8 @@ impl Command {
             Self::ClaimIdempotencyKey(_) | Self::SettleIdempotencyKey(_) => {
                 Feature::IdempotencyKeys.level()
             }
+            Self::AmendConnector(_) => Feature::PendingAmendments.level(),
+            Self::DropFailedLogin(_) => Feature::ConnectionCleanup.level(),
             Self::ChangeIssuer(_) => Feature::Identities.level(),
             Self::RenewRevocation(_) => Feature::LastingRevocations.level(),
             Self::DeleteConnection(c) if c.keeps_grant || c.endpoint.is_some() => {
@@ -45,10 +47,10 @@ impl Command {
                 highest(&[(Feature::SharedAgents, c.access == Access::SecretIssued)])
             }
             Self::CreateConnector(c) => {
-                with_details(Feature::Connectors, !c.connector.app_name.is_empty())
+                with_details(Feature::Connectors, c.connector.has_details())
             }
             Self::UpdateConnector(c) => {
-                with_details(Feature::Connectors, !c.connector.app_name.is_empty())
+                with_details(Feature::Connectors, c.connector.has_details())
             }
             Self::Connect(c) => with_details(Feature::Connectors, c.granted.is_some()),
             Self::ImportConnections(c) => with_details(

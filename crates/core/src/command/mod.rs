@@ -187,6 +187,8 @@ pub enum Command {
     ApplyPlan(Box<ApplyPlan>),
     RenameProvider(RenameProvider),
     AssignSet(AssignSet),
+    AmendConnector(Box<AmendConnector>),
+    DropFailedLogin(DropFailedLogin),
 
     // Failover of one credential.
     PassCredential(PassCredential),

@@ -19,7 +19,7 @@ pub const JWKS_PATH: &str = "/.well-known/jwks.json";
 /// Stands for all workspaces.
 pub const ALL_WORKSPACES: &str = "*";
 
-/// Validity of an assertion. Some issuers derive the lifetime of their token from it.
+/// Validity of an assertion, except at issuers that derive their token's lifetime from it.
 pub const ASSERTION_LIFETIME: Duration = Duration::from_secs(600);
 
 /// How long a replaced key stays published.
@@ -39,6 +39,9 @@ pub struct ClusterIssuer {
     pub is_exported: bool,
     /// The oldest first.
     pub keys: Vec<IssuerKey>,
+    /// The key that was published after the last export.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub unexported: Option<SigningKeyId>,
 }
 
 /// An RSA key pair.

@@ -17,6 +17,7 @@ use crate::id::{
     SessionId, ShardEpoch, ShardId, TicketId, Workspace,
 };
 use crate::intern::Interner;
+use crate::mint::FailureKind;
 use crate::profile::revocation::RevocationRules;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
@@ -265,6 +266,9 @@ pub struct Ticket {
     /// The derived credential that gets the token, if this credential only lends its grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub derived: Option<CredentialKey>,
+    /// The pending [amendment](crate::amendment) that this mint uses instead of the stored material.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub amendment: Option<Position>,
 }
 
 impl Ticket {
@@ -438,6 +442,19 @@ pub struct Health {
     pub since: UnixMs,
     /// Whether no mint is attempted until an operator acts.
     pub is_final: bool,
+    /// Stored from feature level 5 on. Read it through [`Health::kind`].
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub(crate) kind: FailureKind,
+}
+
+impl Health {
+    /// The typed cause.
+    pub fn kind(&self) -> FailureKind {
+        match self.kind {
+            FailureKind::Other => crate::legacy_causes::of_status(&self.cause),
+            kind => kind,
+        }
+    }
 }
 
 /// Status values of a refresh. `Expired` is not stored; it is shown instead of others when the value has

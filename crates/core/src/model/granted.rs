@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::credential::Refresh;
 use crate::intern::Interner;
 use crate::provider::limit;
+use crate::shared_grant::GrantToken;
 use crate::time::UnixMs;
 
 /// These ask for a kind of token, and many issuers leave them out of their answer.
@@ -35,6 +36,9 @@ pub struct Granted {
     /// The first recent report that an API has refused a token which no mint replaces.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub refused_at: Option<UnixMs>,
+    /// Recognizes other holders of the same token. Set from feature level 5 on.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<GrantToken>,
 }
 
 impl Granted {
@@ -170,6 +174,7 @@ impl Refresh {
         if let Some(said) = said {
             let known = self.granted.get_or_insert_default();
             known.scopes = said.scopes.clone().or(known.scopes.take());
+            known.token = said.token.or(known.token);
             known.account = said.account.clone().or(known.account.take());
         }
     }

@@ -15,9 +15,6 @@ pub const IDENTITY: &str = "identity";
 /// The public material with the claim `aud` of the cluster's assertions.
 pub const AUDIENCE: &str = "identity_audience";
 
-/// Begins the cause of each failure to get the identity of a host.
-pub const HOST_FAILURE: &str = "no identity of the host";
-
 /// The material in whose place an identity stands.
 pub const REPLACED: [&str; 21] = [
     "access_key_id",

@@ -73,6 +73,13 @@ pub enum Place {
         /// The material's name.
         name: String,
     },
+    /// One secret of a pending [amendment](crate::amendment).
+    PendingMaterial {
+        /// The credential that stores the amendment.
+        credential: CredentialId,
+        /// The name of the secret.
+        name: String,
+    },
     /// One item of the material to which a refresh [may return](crate::change::Undo).
     UndoMaterial {
         /// The record that stores the material.
@@ -244,7 +251,22 @@ fn of_changes<'a>(
         waiting,
         position: _,
         rejected: _,
+        pending,
+        amended: _,
     } = changes;
+    let amendments = pending.iter().flat_map(|pending| &pending.queue);
+    let untested =
+        amendments
+            .flat_map(|amendment| &amendment.material)
+            .map(move |(name, sealed)| {
+                (
+                    Place::PendingMaterial {
+                        credential: id.clone(),
+                        name: name.clone(),
+                    },
+                    sealed,
+                )
+            });
     let tried = trial.iter().flat_map(|trial| {
         // The refresh of a trial has no changes of its own.
         let Trial {
@@ -275,6 +297,7 @@ fn of_changes<'a>(
     });
     let waiting = waiting.iter().flat_map(move |waiting| waiting.sealed(id));
     tried
+        .chain(untested)
         .chain(former)
         .chain(waiting.map(move |(place, sealed)| {
             let (credential, place) = (id.clone(), Box::new(place));
@@ -369,6 +392,8 @@ fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Seale
             connector: _,
             token_ends_at: _,
             account: _,
+            token: _,
+            is_deferred: _,
         } = work.as_ref();
         let material = material.iter().map(|(name, sealed)| {
             let (revocation, name) = (id.clone(), name.clone());

@@ -31,6 +31,8 @@ pub struct DueMint<'a> {
     /// Whether this is the first attempt. It does not wait for an issuer that does not answer: its failure tells the
     /// operator why there is no token.
     pub is_first: bool,
+    /// Whether a person has just asked for this mint. It probes a failing issuer without waiting for the backoff.
+    pub is_attended: bool,
 }
 
 /// The right to send one request to an issuer, within the issuer's limits. Dropping it returns the right.
@@ -204,6 +206,9 @@ pub struct Probed {
 pub struct Failure {
     /// The class, which determines the next step.
     pub class: FailureClass,
+    /// The specific cause, for code that has to tell failures of one class apart.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub kind: FailureKind,
     /// The cause in one line. The issuer's text is redacted and truncated.
     pub cause: String,
     /// A hint for the operator in one line; empty without one.
@@ -216,11 +221,42 @@ impl Failure {
     /// The failure of a mint whose token has an [excess](Minted::excess).
     pub fn of_excess(cause: &str) -> Self {
         Self {
-            class: FailureClass::ConfigRefused,
+            class: FailureClass::ConfigRefused, kind: FailureKind::Other,
             cause: cause.to_owned(),
             remedy: "this issuer does not narrow tokens in this way: ask for what it grants, or restrict the sandbox with --access".to_owned(),
             retry_after_ms: None,
         }
+    }
+}
+
+/// The causes that Evermint acts on. Code decides by these, never by the text of a cause.
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr,
+)]
+#[strum(serialize_all = "kebab-case")]
+pub enum FailureKind {
+    /// No cause, or one that needs no special handling.
+    #[default]
+    #[strum(serialize = "")]
+    Other,
+    /// The issuer does not know the client, or rejects its authentication.
+    InvalidClient,
+    /// The issuer rejects the requested scopes.
+    InvalidScope,
+    /// The replica could not obtain its host's identity.
+    HostIdentity,
+    /// A restore has stopped the refresh, because its single-use token may have been used since the backup.
+    Restored,
+    /// The OAuth app has no grant yet.
+    NoLogin,
+    /// APIs keep rejecting a token that no mint can replace.
+    RefusedByApi,
+}
+
+impl FailureKind {
+    /// The name in the API; empty for [`Other`](Self::Other).
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -20,6 +20,7 @@ use crate::id::{
     Workspace,
 };
 use crate::secret::Sealed;
+use crate::spent::Fingerprint;
 use crate::time::UnixMs;
 
 /// Time after which a due revocation is given up.
@@ -149,6 +150,12 @@ pub struct Work {
     /// The issuer's id of the account, if it is known.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub account: Option<String>,
+    /// The token by which other holders of the grant are recognized.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub token: Option<Fingerprint>,
+    /// Whether it is held until the last other holder of its account leaves.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub is_deferred: bool,
 }
 
 /// The right to make one attempt.

@@ -24,6 +24,8 @@ pub mod setting {
     pub const RESPONSE_ISS: &str = "authorization_response_iss";
     /// How the client was registered there.
     pub const REGISTRATION: &str = "client_registration";
+    /// The value of [`REGISTRATION`] for a client that Evermint has registered itself (RFC 7591).
+    pub const DYNAMIC: &str = "dynamic";
     /// The identity provider for Cross-App Access.
     pub const IDENTITY_PROVIDER: &str = "identity_provider";
     /// `apply` keeps these although no file declares them.

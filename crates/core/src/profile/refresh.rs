@@ -33,6 +33,8 @@ pub struct RefreshRequest {
     pub material: BTreeMap<String, String>,
     /// Secret material by name.
     pub secrets: BTreeMap<String, Secret>,
+    /// The names of the secrets that keep their stored values. The planner fills these in.
+    pub kept: BTreeSet<String>,
     /// The environment variables for additional outputs, by output.
     pub outputs: BTreeMap<String, CredentialKey>,
     /// The expiry of material, if known.
@@ -76,6 +78,22 @@ pub struct LoginSpec {
 }
 
 impl RefreshRequest {
+    /// The names of all its material: public, secret and kept.
+    pub fn material_names(&self) -> impl Iterator<Item = &String> {
+        self.material
+            .keys()
+            .chain(self.secrets.keys())
+            .chain(&self.kept)
+    }
+
+    /// Removes the material whose name `stays` rejects, together with its expiry.
+    pub fn retain_material(&mut self, stays: impl Fn(&str) -> bool) {
+        self.material.retain(|name, _| stays(name));
+        self.secrets.retain(|name, _| stays(name));
+        self.kept.retain(|name| stays(name));
+        self.material_ends.retain(|name, _| stays(name));
+    }
+
     /// Whether a strategy works without a profile, because it has no token endpoint.
     pub fn needs_no_profile(strategy: Strategy) -> bool {
         matches!(strategy, Strategy::Exec | Strategy::External)
@@ -260,14 +278,16 @@ impl Profile {
                 Err(template::TemplateError::Missing(name)) if is_waived(&name) => {
                     Ok(String::new())
                 }
+                // Missing or invalid material is already reported under its own name.
+                Err(
+                    template::TemplateError::Missing(name)
+                    | template::TemplateError::Unfit { name, .. },
+                ) if errors.iter().any(|reported| reported.field == name) => Ok(String::new()),
                 Err(error) => Err(error.to_string()),
             },
         };
         let token_url = token_url.unwrap_or_else(|problem| {
-            // Missing material is already reported.
-            if !errors.iter().any(|error| problem.contains(&error.field)) {
-                errors.push(FieldError::new("token_url", problem));
-            }
+            errors.push(FieldError::new("token_url", problem));
             String::new()
         });
         let mut has_own_revocation = false;

@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::amendment::Pending;
 use crate::command::Waiting;
 use crate::credential::{
     Credential, Doubt, Health, Phase, Reason, Refresh, RefreshConfig, Verdict,
 };
 use crate::id::{Attempt, AuthorizationEpoch, Position, TicketId};
+pub use crate::legacy_causes::NO_LOGIN;
+use crate::mint::FailureKind;
 use crate::secret::Sealed;
 use crate::small_map::SmallMap;
 use crate::spent::Fingerprint;
@@ -18,12 +21,6 @@ use crate::time::UnixMs;
 /// Maximum number of failed mints of a trial.
 pub const TRIES_MAX: u32 = 3;
 
-/// The cause in the status of a refresh that a restore has stopped.
-pub(crate) const RESTORED: &str = "the cluster was restored from a saved state, and this single-use refresh token may have been used since";
-
-/// The cause in the status of an OAuth app that has no grant yet.
-pub const NO_LOGIN: &str = "it waits for its first login";
-
 /// The changes of a refresh since its configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Changes {
@@ -31,13 +28,19 @@ pub struct Changes {
     pub position: Position,
     /// Another grant, which replaces this one when it has minted.
     pub trial: Option<Box<Trial>>,
-    /// What minted before the client or the request was changed.
+    /// What minted before the client or the request was changed. Feature level 5 uses `pending` instead.
     pub undo: Option<Box<Undo>>,
     /// The newest change, if it was given up.
     pub rejected: Option<Box<Rejected>>,
     /// The rest of the change that is being tested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub waiting: Option<Box<Waiting>>,
+    /// Changes of the client or the request that have not minted yet.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub pending: Option<Box<Pending>>,
+    /// The position of the last amendment that minted, and when it was applied.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub amended: Option<(Position, UnixMs)>,
 }
 
 /// A refresh that has not minted yet. Its mints alternate with those of the working one.
@@ -118,7 +121,7 @@ impl Refresh {
 
     /// Whether a restore has stopped it. Only an operator's rotation sends its refresh token then.
     pub fn is_restored(&self) -> bool {
-        self.health.is_final && self.health.cause == RESTORED
+        self.health.is_final && self.health.kind() == FailureKind::Restored
     }
 
     /// Its changes, for one more at `position`.
@@ -142,7 +145,15 @@ impl Credential {
             .as_ref()
             .and_then(|r| r.changes.as_ref()?.undo.as_ref());
         let tried = self.trial().map(|trial| trial.refresh.revision());
-        tried.into_iter().chain(undo.map(|undo| undo.asked))
+        let amendments = self
+            .amendments()
+            .iter()
+            .rev()
+            .map(|amendment| amendment.asked);
+        tried
+            .into_iter()
+            .chain(amendments)
+            .chain(undo.map(|undo| undo.asked))
     }
 
     /// The position of the newest change that a mint has yet to test.

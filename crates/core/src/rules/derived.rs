@@ -103,7 +103,7 @@ impl Credential {
                 && refresh.lost.is_none()
                 && !refresh.shrinks()
                 && !refresh.checks_grant()
-                && changes.all(|c| c.trial.is_none() && c.undo.is_none())
+                && changes.all(|c| c.trial.is_none() && c.undo.is_none() && c.pending.is_none())
         })
     }
 }

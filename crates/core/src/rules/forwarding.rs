@@ -119,6 +119,8 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::SetAttachment(_)
         | Command::CreateConnector(_)
         | Command::UpdateConnector(_)
+        | Command::AmendConnector(_)
+        | Command::DropFailedLogin(_)
         | Command::Connect(_)
         | Command::ImportConnections(_)
         | Command::DeleteConnection(_)

@@ -1,5 +1,6 @@
 //! Pure functions of the state: what is due, who owns it, what a sandbox gets, and what always holds.
 
+pub mod amendment;
 pub mod bundle;
 pub mod change;
 pub mod derived;
@@ -14,5 +15,6 @@ pub mod placement;
 pub mod refresh;
 pub mod refused_token;
 pub mod renewal;
+pub mod shared_grant;
 pub mod spent;
 pub mod tickets;

@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use crate::credential::{Credential, EarlyMintRefusal, Health, Reason, Refresh, Verdict};
+use crate::legacy_causes::REFUSED_BY_API;
+use crate::mint::FailureKind;
 use crate::time::{Stamp, UnixMs};
 
 /// A report confirms the first one after this time. An agent repeats its report every 5 seconds.
@@ -12,12 +14,11 @@ pub const CONFIRM_AFTER: Duration = Duration::from_secs(4);
 /// A report that nothing confirms is forgotten after this time.
 pub const FORGET_AFTER: Duration = Duration::from_secs(86_400);
 
-const CAUSE: &str = "an API keeps refusing the token, and the login gave no refresh token";
-
 impl Refresh {
     /// Whether reports have confirmed that APIs refuse its token.
     pub fn is_refused_by_api(&self) -> bool {
-        self.health.verdict == Verdict::NeedsReauthorization && self.health.cause == CAUSE
+        self.health.verdict == Verdict::NeedsReauthorization
+            && self.health.kind() == FailureKind::RefusedByApi
     }
 
     /// Whether that outlasts a mint, which returns the same token. Only an operator's rotation overrules the reports.
@@ -44,7 +45,7 @@ impl Refresh {
 
 impl Credential {
     /// Records a report that counts. A provider's token is still served: one sandbox must not stop all others.
-    pub(crate) fn count_refusal(&mut self, stamp: Stamp) {
+    pub(crate) fn count_refusal(&mut self, stamp: Stamp, kind: FailureKind) {
         let is_final = self.is_connection();
         let Some(refresh) = &mut self.refresh else {
             return;
@@ -56,7 +57,8 @@ impl Credential {
         }
         refresh.health = Health {
             verdict: Verdict::NeedsReauthorization,
-            cause: CAUSE.to_owned(),
+            kind,
+            cause: REFUSED_BY_API.to_owned(),
             remedy:
                 "log in again; if the API was at fault, a rotation makes the token count as valid"
                     .to_owned(),

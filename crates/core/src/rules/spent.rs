@@ -9,8 +9,11 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use crate::connector::UserId;
 use crate::credential::{Credential, RefreshConfig, Verdict};
+use crate::id::ProviderId;
 use crate::id::{CredentialId, Workspace};
+use crate::shared_grant;
 use crate::state::State;
 use crate::strategy::ReplayPolicy;
 use crate::time::UnixMs;
@@ -94,12 +97,20 @@ pub struct RetiredTokens {
 }
 
 impl RetiredTokens {
-    pub(crate) fn of(credential: &Credential) -> Option<Self> {
+    pub(crate) fn of(credential: &Credential, user: Option<&UserId>) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
         let spent = tokens(credential).filter(|(token, _)| refresh.has_spent(*token));
-        let keys: Vec<_> = spent
+        let mut keys: Vec<_> = spent
             .map(|(token, config)| index_key(token, config))
             .collect();
+
+        // An old import file may contain any of these. A later token can only come from a deliberate export.
+        if let Some((connector, user)) = refresh.connector().zip(user) {
+            let given = refresh.spent.iter().flat_map(|spent| &spent.given).copied();
+            let known = given.chain(credential.lasting_token());
+            keys.extend(known.map(|token| disconnect_key(token, connector, user)));
+        }
+
         (!keys.is_empty()).then(|| Self {
             workspace: credential.workspace.clone(),
             issuer: issuer(&refresh.config),
@@ -126,6 +137,8 @@ pub struct SpentIndex {
     tokens: OrdMap<u32, u32>,
     /// Counts the holders by token endpoint and workspace.
     workspaces: OrdMap<(u64, Option<Workspace>), u32>,
+    /// Finds the holders of an account or a token; see [`shared_grant::index_entries`].
+    pub(crate) holders: OrdMap<(u32, u32), u32>,
     /// By the time until which they count. Unlike the rest, these are stored.
     pub(crate) retired: OrdMap<(UnixMs, CredentialId), Arc<RetiredTokens>>,
 }
@@ -142,6 +155,11 @@ impl SpentIndex {
             Some((issuer(config), Some(credential.workspace.clone())))
         };
         recount(&mut self.tokens, keys(was), keys(is));
+        recount(
+            &mut self.holders,
+            shared_grant::index_entries(was),
+            shared_grant::index_entries(is),
+        );
         let [was, is] = [was, is].map(|credential| Vec::from_iter(credential.and_then(place)));
         recount(&mut self.workspaces, was, is);
     }
@@ -168,6 +186,25 @@ impl SpentIndex {
 }
 
 impl State {
+    /// Whether a user had the token with these fingerprints in a connection that was deleted since.
+    pub fn was_disconnected(
+        &self,
+        connector: ProviderId,
+        user: &UserId,
+        prints: &[Fingerprint],
+    ) -> bool {
+        let keys = prints
+            .iter()
+            .map(|token| disconnect_key(*token, connector, user));
+        keys.filter(|key| self.spent.tokens.contains_key(&half(*key)))
+            .any(|key| {
+                let mut retired = self.spent.retired.iter();
+                retired.any(|((until, _), tokens)| {
+                    self.meta.clock < *until && tokens.keys.contains(&key)
+                })
+            })
+    }
+
     /// Who, other than `except`, has or had the token with these fingerprints, with the client and the token endpoint
     /// of `config`. `None` if `config` says that tokens are reusable. Finding one takes time for all credentials.
     pub fn holder_of(
@@ -234,6 +271,14 @@ fn recount<K: Ord + Clone>(counts: &mut OrdMap<K, u32>, was: Vec<K>, mut is: Vec
     for key in is {
         *counts.entry(key).or_default() += 1;
     }
+}
+
+/// Identifies a token together with the user who had it. It is stored in [`RetiredTokens`].
+fn disconnect_key(token: Fingerprint, connector: ProviderId, user: &UserId) -> u64 {
+    xxh3_64_with_seed(
+        user.as_str().as_bytes(),
+        token.0 ^ xxh3_64(&connector.0.to_be_bytes()),
+    )
 }
 
 fn half(key: u64) -> u32 {

@@ -1,6 +1,7 @@
 //! How the state and its commands are stored, and which versions run together.
 
 pub mod encoding;
+pub mod legacy_causes;
 mod reader;
 pub mod record;
 pub mod version;

@@ -92,6 +92,16 @@ pub enum Feature {
     SpentTokens,
     /// What each task does to its sandbox is a routine record of the audit trail.
     TaskRecords,
+    /// A changed client or request is stored apart from the working one until it has minted.
+    PendingAmendments,
+    /// A grant is revoked only when nobody else depends on it, and again after its client secret was corrected.
+    SharedGrants,
+    /// Failures and statuses carry a [`FailureKind`](crate::mint::FailureKind).
+    FailureKinds,
+    /// Failed first logins are removed, and the tokens of disconnected users are remembered.
+    ConnectionCleanup,
+    /// The cluster's issuer records whether its next key was exported.
+    KeyExports,
     /// Webhooks and their events.
     Webhooks,
 }
@@ -129,7 +139,15 @@ impl Feature {
             | Self::SparedGrants
             | Self::Plans
             | Self::TaskRecords => LEVEL_4,
-            Self::Failover | Self::Lineage | Self::AllowedHosts | Self::ModelGateways => LEVEL_5,
+            Self::Failover
+            | Self::PendingAmendments
+            | Self::SharedGrants
+            | Self::FailureKinds
+            | Self::ConnectionCleanup
+            | Self::KeyExports
+            | Self::Lineage
+            | Self::AllowedHosts
+            | Self::ModelGateways => LEVEL_5,
         }
     }
 }

@@ -145,6 +145,13 @@ async fn migrate(settings: &Settings, directories: &[PathBuf], out: OutputFormat
 /// Shows the new cluster, and the number of credentials whose refresh waits for an operator.
 fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result<()> {
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
+    if let Some(issuer) = &restarted.issuer {
+        note(&format!(
+            "warning: this cluster has the signing keys of the identity {issuer}, so it can mint as the original cluster (keyless credentials: {}); if it is only a copy, keep it off the network until you have run `evermint cluster identity rotate --revoke` on it",
+            restarted.keyless
+        ));
+    }
+
     let stopped = restarted.stopped.len();
     let result = json!({ "data_dir": dir, "replica": replica, "stopped": stopped });
     out.show_as(&result, |page| {

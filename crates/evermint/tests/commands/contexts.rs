@@ -119,3 +119,62 @@ async fn lists_take_labels_without_brackets_and_a_page_size() {
     }
     site.stop().await;
 }
+
+/// Both clusters accept the same token, so a command succeeds exactly if the token was sent.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_and_its_credentials_come_from_one_source() {
+    let (prod, staging) = tokio::join!(Site::guarded(), Site::guarded());
+    prod.done(&["sandbox", "create", "in-prod"]);
+    staging.done(&["sandbox", "create", "in-staging"]);
+
+    let token = prod.path().join("admin").display().to_string();
+    let run = |variables: &[(&str, &str)], line: &str| {
+        let mut command = program();
+        command
+            .env("XDG_CONFIG_HOME", prod.path())
+            .envs(variables.iter().copied());
+        ran(command.args(line.split_whitespace()), "")
+    };
+    for (name, url) in [("prod", &prod.url), ("staging", &staging.url)] {
+        run(
+            &[],
+            &format!("context set {name} --gateway {url} --admin-token-file {token}"),
+        );
+    }
+
+    let exported = [
+        ("EVERMINT_GATEWAY", prod.url.as_str()),
+        ("EVERMINT_ADMIN_TOKEN_FILE", &token),
+    ];
+    let named = [("EVERMINT_CONTEXT", "prod")];
+    let conflicting = [exported[0], exported[1], ("EVERMINT_CONTEXT", "staging")];
+    let foreign = format!("--gateway {}", staging.url);
+    let alias = format!("--gateway {}", prod.url.replace("127.0.0.1", "localhost"));
+    run(&exported, "context set staging --workspace default");
+
+    for (variables, flags, expected) in [
+        (&exported[..], "--context staging", Some("in-staging")),
+        (&exported, "", Some("in-prod")),
+        (&exported, &alias, Some("in-prod")),
+        (&named, &alias, Some("in-prod")),
+        (&exported, &foreign, None),
+        (&named, &foreign, None),
+        (&[], &format!("--context prod {foreign}"), None),
+        (&conflicting, "", None),
+    ] {
+        let listed = run(variables, &format!("sandbox list {flags}"));
+        let found = ["in-prod", "in-staging"]
+            .into_iter()
+            .find(|name| listed.out.contains(name));
+        assert_eq!(found, expected, "{variables:?} {flags}: {listed:#?}");
+    }
+
+    let deleted = run(&exported, "--context staging sandbox delete in-staging");
+    assert!(
+        deleted
+            .err
+            .contains(&format!("{} (context staging)", staging.url)),
+        "{deleted:#?}"
+    );
+    tokio::join!(prod.stop(), staging.stop());
+}

@@ -11,6 +11,10 @@ use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::http::{self, Method, StatusCode, header};
 use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use evermint_core::cluster_ca::sha256;
+use evermint_proto::metadata::MEMBERS;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tonic::Status;
@@ -131,8 +135,23 @@ impl Routes {
         let Some((_, service)) = self.grpc.iter().find(|(known, _)| Some(*known) == name) else {
             return Status::from(error::unimplemented(request.uri().path())).into_http();
         };
-        let Ok(response) = service(request).await;
+
+        let is_health_check = name == Some("grpc.health.v1.Health");
+        let Ok(mut response) = service(request).await;
+        if is_health_check && let Ok(members) = self.member_ids().parse() {
+            response.headers_mut().insert(MEMBERS, members);
+        }
         response.map(Body::new)
+    }
+
+    /// Lets a client recognize the cluster before it sends a token. The ids are digests, because anyone can read them.
+    fn member_ids(&self) -> String {
+        let state = self.server.operations.replica.latest();
+        let ids = state.replicas.values().map(|replica| {
+            let digest = sha256(&replica.installation.0.to_be_bytes());
+            URL_SAFE_NO_PAD.encode(&digest[..12])
+        });
+        Vec::from_iter(ids).join(",")
     }
 }
 

@@ -245,6 +245,7 @@ async fn a_failure_is_told_with_cause_and_remedy() {
             class: FailureClass::ConfigRefused,
             cause: "the issuer answered invalid_client".to_owned(),
             remedy: "check client_id and client_secret".to_owned(),
+            kind: Default::default(),
             retry_after_ms: None,
         },
     );
@@ -311,6 +312,7 @@ async fn a_rotation_is_waited_for_as_long_as_asked() {
                 class: FailureClass::Transient,
                 cause: "the issuer answered 503".to_owned(),
                 remedy: String::new(),
+                kind: Default::default(),
                 retry_after_ms: None,
             },
         );

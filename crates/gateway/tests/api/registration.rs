@@ -251,6 +251,7 @@ async fn settings_wait_for_their_material_also_during_an_upgrade() {
                 class: FailureClass::GrantRefused,
                 cause: String::new(),
                 remedy: String::new(),
+                kind: Default::default(),
                 retry_after_ms: None,
             };
             if is_accepted {

@@ -100,6 +100,7 @@ async fn a_secret_is_seen_in_bundles_alone() {
             class: FailureClass::Transient,
             cause: "the issuer answered 503".to_owned(),
             remedy: String::new(),
+            kind: Default::default(),
             retry_after_ms: None,
         },
     );

@@ -134,6 +134,7 @@ pub(crate) fn unread(field: &str, problem: &str) -> Failure {
         class: FailureClass::Unsent,
         cause: format!("the file in material {field} {problem}"),
         remedy: "check the process that writes this file on every replica".to_owned(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

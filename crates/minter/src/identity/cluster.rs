@@ -1,5 +1,7 @@
 //! Signs the cluster's assertions, a new one for each request.
 
+use std::time::Duration;
+
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{RSA_PKCS1_SHA256, RsaKeyPair};
 use base64::Engine as _;
@@ -9,6 +11,7 @@ use evermint_core::id::Workspace;
 use evermint_core::identity::{AUDIENCE, IDENTITY, default_audience};
 use evermint_core::mint::{Failure, Minted};
 use evermint_core::secret::Secret;
+use evermint_core::strategy::Strategy;
 use serde_json::json;
 
 use super::unsent;
@@ -62,7 +65,10 @@ impl Attempt<'_> {
                 .material
                 .get(AUDIENCE)
                 .unwrap_or_else(|| default_audience(self.config.strategy, target)),
-            ..AssertionClaims::dated(self.context.skews.now(url), ASSERTION_LIFETIME)
+            ..AssertionClaims::dated(
+                self.context.skews.now(url),
+                lifetime(self.config.strategy, url),
+            )
         };
         claims
             .more
@@ -100,6 +106,21 @@ impl Attempt<'_> {
             });
         }
         Ok(minted)
+    }
+}
+
+/// The validity of an assertion.
+///
+/// Google, OpenAI and Anthropic derive a token's expiry from the assertion's. A short assertion would leave only minutes
+/// between a token's refresh and its expiry, which is too little to ride out an outage.
+fn lifetime(strategy: Strategy, url: &str) -> Duration {
+    match (strategy, url.split('/').nth(2)) {
+        (Strategy::GoogleExternalAccount, _) | (_, Some("auth.openai.com")) => {
+            Duration::from_secs(3_600)
+        }
+        // Its tokens last up to twice as long as the assertion.
+        (_, Some("api.anthropic.com")) => Duration::from_secs(1_800),
+        _ => ASSERTION_LIFETIME,
     }
 }
 

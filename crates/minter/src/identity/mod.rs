@@ -4,7 +4,8 @@ pub(crate) mod cluster;
 pub(crate) mod host;
 mod replica;
 
-use evermint_core::identity::{AUDIENCE, HOST_FAILURE, IDENTITY, Identity, REPLACED};
+use evermint_core::identity::{AUDIENCE, IDENTITY, Identity, REPLACED};
+use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::strategy::Strategy;
 
@@ -103,7 +104,8 @@ pub(crate) fn is_hosts_own(material: &Material<'_>) -> bool {
 pub(crate) fn explained(setup: &Setup<'_>, mut failure: Failure) -> Failure {
     use FailureClass::{ConfigRefused, GrantRefused, UnknownRefusal};
     let is_refusal = matches!(failure.class, ConfigRefused | GrantRefused | UnknownRefusal);
-    if !is_refusal || setup.config.narrowing.is_some() || failure.cause.starts_with(HOST_FAILURE) {
+    if !is_refusal || setup.config.narrowing.is_some() || failure.kind == FailureKind::HostIdentity
+    {
         return failure;
     }
     let remedy = match (setup.config.identity(), &setup.config.subject) {
@@ -111,7 +113,7 @@ pub(crate) fn explained(setup: &Setup<'_>, mut failure: Failure) -> Failure {
             "make the issuer trust the subject {subject} and the cluster's current keys (`evermint integrate trust --provider NAME` prints how), and check the ids in the provider"
         ),
         (Some(_), _) => match setup.config.strategy {
-            Strategy::AwsStsAssumeRole => "allow the host's role sts:AssumeRole, in its own policy and in the trust policy of role_arn; such a session lasts one hour at most",
+            Strategy::AwsStsAssumeRole => "allow the host's role sts:AssumeRole (with EKS Pod Identity also sts:TagSession), in its own policy and in the trust policy of role_arn; such a session lasts one hour at most",
             Strategy::GoogleExternalAccount => "give the host's identity roles/iam.serviceAccountTokenCreator on the service account; with a workload identity pool, its provider has to accept the host",
             _ => "add a federated credential for the managed identity to the application",
         }.to_owned(),
@@ -134,6 +136,7 @@ fn unsent(cause: String, remedy: &str) -> Failure {
         class: FailureClass::Unsent,
         cause: bounded(cause),
         remedy: bounded(remedy.to_owned()),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

@@ -78,6 +78,16 @@ impl Breaker {
         }
     }
 
+    /// Allows the next probe now. If that early probe fails, the backoff starts again without growing.
+    pub(crate) fn expedite(&mut self, now: Instant) {
+        if let BreakerState::Open { until, backoff } = &mut self.state
+            && now < *until
+        {
+            *until = now;
+            *backoff /= 2;
+        }
+    }
+
     /// Whether requests are blocked or tested.
     pub(crate) fn is_open(&self) -> bool {
         !matches!(self.state, BreakerState::Closed { .. })
@@ -101,7 +111,9 @@ impl Breaker {
                 }
                 self.rules.backoff
             }
-            BreakerState::Probing { backoff } => (*backoff * 2).min(self.rules.backoff_max),
+            BreakerState::Probing { backoff } => (*backoff * 2)
+                .max(self.rules.backoff)
+                .min(self.rules.backoff_max),
             // The request started before the breaker opened.
             BreakerState::Open { .. } => return None,
         };

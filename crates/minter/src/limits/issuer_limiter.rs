@@ -153,9 +153,9 @@ impl IssuerLimiter {
         loop {
             match Arc::clone(&self).enter(WAIT_MAX).await {
                 Ok(permit) => return permit,
-                Err(LimitError::Unavailable(wait) | LimitError::RateLimited(wait)) => {
-                    sleep(wait).await;
-                }
+                // An expedited probe can close the breaker before its backoff is over.
+                Err(LimitError::Unavailable(wait)) => sleep(wait.min(OUTAGE_POLL_INTERVAL)).await,
+                Err(LimitError::RateLimited(wait)) => sleep(wait).await,
                 Err(LimitError::Busy) => {}
             }
         }
@@ -170,6 +170,11 @@ impl IssuerLimiter {
             "its recent requests to {} failed, so its circuit breaker is open",
             self.issuer
         )
+    }
+
+    /// Lets the next request probe a failing issuer now, because a person is waiting for it.
+    pub(crate) fn expedite(&self) {
+        locked(&self.breaker).expedite(Instant::now());
     }
 
     /// Whether the issuer did not answer the last requests.

@@ -39,7 +39,7 @@ const NAMES: [&str; 9] = [
 ];
 
 /// The account in the ID token, in the answer's own fields, or in an access token that is a JWT.
-pub(super) fn of(body: &[u8], redactor: &Redactor) -> Option<Account> {
+pub(crate) fn of(body: &[u8], redactor: &Redactor) -> Option<Account> {
     let answer: Value = serde_json::from_slice(body).ok()?;
     let tokens =
         ["access_token", "refresh_token"].map(|name| answer[name].as_str().map(Secret::from));

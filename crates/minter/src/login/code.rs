@@ -57,6 +57,11 @@ pub(crate) async fn finish(
         [(name, grant)] if name == REFRESH_TOKEN => Secret::from(grant.as_str()),
         _ => {
             let began = SystemTime::now();
+
+            // The issuer has just served its login page, and the code will not outlast a backoff.
+            if let Some(limiter) = attempt.context.transport.limiter(&attempt.config.token_url) {
+                limiter.expedite();
+            }
             let (tokens, answer) = redeem(attempt, &parameters, None).await?;
             let minted = tokens.minted;
             let found = connection::after_token(attempt, wanted, &answer, &minted.token);
@@ -108,6 +113,7 @@ async fn exchange(
         class: FailureClass::GrantRefused,
         cause,
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     };
     if !minted.new_material.contains_key(REFRESH_TOKEN) {

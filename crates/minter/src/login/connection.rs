@@ -77,6 +77,7 @@ async fn fetch(attempt: &Attempt<'_>, url: &str, token: &Secret) -> Result<Value
             class: FailureClass::UnknownRefusal,
             cause: "the access token is not allowed in a header".to_owned(),
             remedy: String::new(),
+            kind: Default::default(),
             retry_after_ms: None,
         })?;
         let failure = match attempt.call(request, &redactor, Proof::Static, json).await {

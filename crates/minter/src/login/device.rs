@@ -255,6 +255,7 @@ mod tests {
                 class,
                 cause: why(),
                 remedy: String::new(),
+                kind: Default::default(),
                 retry_after_ms,
             };
             let pause = pace.after(code, &failure).map(|()| pace.pause.as_secs());

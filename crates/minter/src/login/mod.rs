@@ -5,7 +5,7 @@
 //! the place of the refresh token in the request to the cluster, which exchanges it before it stores anything: a login
 //! that fails leaves the old grant as it is. The code of a login that the cluster hosts is stored, and exchanged by a mint.
 
-mod account;
+pub(crate) mod account;
 pub(crate) mod browser;
 mod challenge;
 pub(crate) mod code;
@@ -17,4 +17,5 @@ pub(crate) mod metadata;
 pub(crate) mod redirect_uri;
 pub(crate) mod registration;
 pub(crate) mod request;
+pub(crate) mod reregistration;
 mod retry;

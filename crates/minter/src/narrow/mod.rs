@@ -94,6 +94,7 @@ pub(crate) fn apply(config: &mut RefreshConfig, secrets: &mut Secrets) -> Result
         class: FailureClass::ConfigRefused,
         cause: format!("the narrowing does not fit the provider's refresh: {error}"),
         remedy: "attach the provider again, with another narrowing".to_owned(),
+        kind: Default::default(),
         retry_after_ms: None,
     })?;
     if let Some(boundary) = values.get(ACCESS_BOUNDARY) {

@@ -83,6 +83,7 @@ pub(crate) async fn revoke(
         class: FailureClass::ConfigRefused,
         cause: cause.to_owned(),
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     })
 }

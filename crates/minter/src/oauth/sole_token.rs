@@ -58,7 +58,8 @@ impl SoleToken {
                 class: FailureClass::GrantRefused,
                 cause: "the access token of the login has expired, and the issuer gave no refresh token".to_owned(),
                 remedy: "log in again; many issuers give a refresh token with --scope offline_access".to_owned(),
-                retry_after_ms: None,
+                kind: Default::default(),
+retry_after_ms: None,
             }),
         }
     }

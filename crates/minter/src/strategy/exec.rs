@@ -179,6 +179,7 @@ fn failed(class: FailureClass, cause: String) -> Failure {
         class,
         cause: Redactor::default().clean(&cause),
         remedy: REMEDY.to_owned(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

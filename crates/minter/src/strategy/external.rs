@@ -52,6 +52,7 @@ impl CredentialRefresher for External {
             class: FailureClass::ConfigRefused,
             cause: "values of this strategy are pushed, not minted".to_owned(),
             remedy: REMEDY.to_owned(),
+            kind: Default::default(),
             retry_after_ms: None,
         })
     }

@@ -154,6 +154,7 @@ impl Minter for FakeMinter {
             class: FailureClass::Unsent,
             cause,
             remedy: String::new(),
+            kind: Default::default(),
             retry_after_ms: None,
         })?;
         let script = {

@@ -1,6 +1,7 @@
 //! Completes a login from what a server publishes: its issuer, its scopes, and a client.
 
 use anyhow::{Result, anyhow};
+use evermint_core::mint::FailureKind;
 use evermint_core::strategy::Strategy;
 use evermint_minter::{
     Config, Discovered, IssuerMetadata, OFFLINE_ACCESS, RedirectUri, WebClient,
@@ -14,6 +15,7 @@ use url::Url;
 use super::args::LoginArgs;
 use super::browser::Redirect;
 use super::draft::{Draft, setting, words};
+use crate::refresh::mint_outcome::has_cause;
 
 const CLIENT_ID: &str = "client_id";
 const CLIENT_SECRET: &str = "client_secret";
@@ -23,7 +25,7 @@ const RESOURCE: &str = "resource";
 /// The values of [`setting::REGISTRATION`].
 const MANUAL: &str = "pre-registered";
 const DOCUMENT: &str = "metadata-document";
-const DYNAMIC: &str = "dynamic";
+const DYNAMIC: &str = setting::DYNAMIC;
 
 /// The issuer of a server.
 pub(super) struct Discovery {
@@ -257,6 +259,11 @@ impl Client<'_> {
 
     /// The redirect of the stored dynamic client, if its registration covers this login and its port is free.
     async fn keep_dynamic(&self, draft: &Draft) -> Option<Redirect> {
+        if has_cause(&draft.status, FailureKind::InvalidClient) {
+            note("the issuer no longer knows the stored client, so a new one is registered");
+            return None;
+        }
+
         let args = self.args;
         let is_anew = args.discover.is_some() || args.client_metadata_url.is_some();
         let uri = draft.stored(setting::REDIRECT_URI)?;
@@ -333,7 +340,7 @@ impl Client<'_> {
 }
 
 /// The settings for requests from this computer. The operator chose the endpoints, and they may be in a private network.
-pub(super) fn here() -> Result<Config> {
+pub(crate) fn here() -> Result<Config> {
     let everywhere = ["0.0.0.0/0", "::/0"].map(str::parse);
     Ok(Config {
         allow_networks: everywhere.into_iter().collect::<Result<_, _>>()?,

@@ -4,7 +4,7 @@ mod app;
 mod args;
 mod browser;
 mod cluster;
-mod discover;
+pub(crate) mod discover;
 mod draft;
 mod hosted;
 mod identity_provider;

@@ -9,6 +9,7 @@ use crate::apply::provider::check_count;
 use crate::cluster_issuer::{ChangeIssuer, ClusterIssuer, IssuerKey, KEYS_MAX};
 use crate::command::{Done, Outcome, Refusal};
 use crate::record::Key;
+use crate::version::Feature;
 
 /// Most workspaces that the issuer names.
 const WORKSPACES_MAX: usize = 1024;
@@ -33,6 +34,7 @@ impl Tx<'_> {
                 url: url.clone(),
                 workspaces: BTreeSet::new(),
                 is_exported: false,
+                unexported: None,
                 keys: vec![signing(key, Some(now))],
             },
             (None, _) => return Err(Refusal::BadSetting("issuer is missing".to_owned())),
@@ -52,6 +54,9 @@ impl Tx<'_> {
                 issuer.workspaces = &(&issuer.workspaces | allow) - remove;
                 check_count("workspaces", issuer.workspaces.len(), WORKSPACES_MAX)?;
                 issuer.is_exported = is_exported.unwrap_or(issuer.is_exported);
+                if is_exported.is_some() {
+                    issuer.unexported = None;
+                }
                 if let Some(key) = waiting.filter(|_| issuer.is_exported) {
                     key.signs_from = None;
                 }
@@ -68,6 +73,9 @@ impl Tx<'_> {
                 check_count("published keys", issuer.keys.len() + 1, KEYS_MAX)?;
                 let from = (!issuer.is_exported).then(|| now + Duration::from_millis(*grace_ms));
                 issuer.keys.push(signing(key, from));
+                if issuer.is_exported && self.state.has(Feature::KeyExports) {
+                    issuer.unexported = Some(key.id);
+                }
                 ("publish-identity-key", format!("key {}", key.id))
             }
             ChangeIssuer::Activate(id) => {

@@ -88,6 +88,15 @@ impl Tx<'_> {
                 replace(changes.undo.as_mut()?.material.get_mut(name)?)?;
                 self.put_credential(credential);
             }
+            Place::PendingMaterial { credential, name } => {
+                let mut credential = self.credential(credential).ok()?;
+                let queue = &mut credential.refresh.as_mut()?.pending_mut()?.queue;
+                queue
+                    .iter_mut()
+                    .filter_map(|amendment| amendment.material.get_mut(name))
+                    .find_map(replace)?;
+                self.put_credential(credential);
+            }
             Place::Waiting { credential, .. } => {
                 let mut credential = self.credential(credential).ok()?;
                 let waiting = credential.changes_mut()?.waiting.as_mut()?;

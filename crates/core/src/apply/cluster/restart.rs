@@ -9,10 +9,12 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::apply::Tx;
-use crate::change::RESTORED;
 use crate::connector::Usage;
 use crate::credential::{Credential, Doubt, Health, Phase, Prospect, Settled, TicketEnd, Verdict};
 use crate::id::{CredentialId, InstallationId, Position, ReplicaId};
+use crate::identity::Identity;
+use crate::legacy_causes::RESTORED;
+use crate::mint::FailureKind;
 use crate::state::{Replica, State};
 use crate::strategy::ReplayPolicy;
 use crate::time::{Stamp, UnixMs};
@@ -40,6 +42,10 @@ pub struct Restarted {
     pub replica: ReplicaId,
     /// The credentials that are not refreshed before an operator allows it.
     pub stopped: Vec<CredentialId>,
+    /// The URL of the cluster's OpenID issuer, whose signing keys the new cluster has too.
+    pub issuer: Option<String>,
+    /// The number of credentials that mint with the cluster's identity.
+    pub keyless: usize,
 }
 
 /// Converts `state` to that of a new cluster with one replica.
@@ -66,7 +72,12 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
         .filter_map(|credential| tx.restart_credential(credential, restart.survivor))
         .collect();
     tx.audit_change("restart-cluster", format_args!("replica {replica}"));
-    Restarted { replica, stopped }
+    Restarted {
+        replica,
+        stopped,
+        issuer: state.issuer.as_ref().map(|issuer| issuer.url.clone()),
+        keyless: state.using(Identity::Cluster).count(),
+    }
 }
 
 impl Tx<'_> {
@@ -139,6 +150,7 @@ impl Tx<'_> {
                         .to_owned(),
                 since: at,
                 is_final: true,
+                kind: self.storable(FailureKind::Restored),
             };
             credential.id.clone()
         });

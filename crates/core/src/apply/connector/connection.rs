@@ -20,6 +20,7 @@ use crate::provider::Provider;
 use crate::record::Key;
 use crate::spent::REFRESH_TOKEN;
 use crate::time::UnixMs;
+use crate::version::Feature;
 
 impl Tx<'_> {
     pub(crate) fn connect(&mut self, command: &Connect) -> Outcome {
@@ -60,6 +61,13 @@ impl Tx<'_> {
                 }));
             }
             None => {
+                if self.state.has(Feature::ConnectionCleanup) {
+                    let spent = credential
+                        .refresh
+                        .as_ref()
+                        .and_then(|old| old.spent.as_ref());
+                    next.spent = spent.map(|spent| spent.inherited());
+                }
                 drop_doubt(&mut credential);
                 credential.refresh = Some(next);
                 credential.value = None;
@@ -82,6 +90,12 @@ impl Tx<'_> {
         let template = self.template_config(&connector)?;
         let mut users = BTreeSet::new();
         for grant in &command.grants {
+            if self.state.has(Feature::ConnectionCleanup)
+                && let Some(known) = self.state.connection(connector.id, &grant.user)
+            {
+                self.drop_failed_login(known.id);
+            }
+
             let is_known = self.state.connection(connector.id, &grant.user).is_some();
             if is_known || self.state.providers.contains_key(&grant.id) {
                 continue;
@@ -123,6 +137,12 @@ impl Tx<'_> {
         };
         let credential = self.sole_credential(&provider)?;
         let template = self.template_config(&self.connector(connection.connector)?)?;
+        let holder = credential.client_holder();
+        let was_tester = self
+            .state
+            .tester_of(&holder)
+            .is_some_and(|tester| tester.id == credential.id);
+
         self.revoke_connection(&credential, &template, command)?;
         self.require_log_purge();
         self.remove_credential(&credential.id);
@@ -132,7 +152,34 @@ impl Tx<'_> {
         self.state.connections.remove(&user);
         self.touch_sandboxes(connection.connector, &BTreeSet::from([&connection.user]));
         self.audit_routine_change("delete-connection", described(&provider));
+        if was_tester {
+            self.update_pending(&holder, |pending| {
+                pending.attempts = 0;
+                pending.refusal = None;
+            });
+            self.wake_tester(&holder);
+        }
         changed(true)
+    }
+
+    /// Deletes a connection whose first login has failed. Returns whether it did.
+    pub(crate) fn drop_failed_login(&mut self, id: ProviderId) -> bool {
+        let credential = self
+            .state
+            .providers
+            .get(&id)
+            .and_then(|provider| self.state.sole_credential(provider));
+        if !credential.is_some_and(|credential| credential.is_failed_login()) {
+            return false;
+        }
+
+        let command = DeleteConnection {
+            id,
+            material: BTreeMap::new(),
+            keeps_grant: true,
+            endpoint: None,
+        };
+        self.delete_connection(&command).is_ok()
     }
 
     fn template_config(&self, connector: &Provider) -> Result<Arc<RefreshConfig>, Refusal> {

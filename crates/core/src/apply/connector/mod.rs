@@ -1,6 +1,7 @@
 //! [Connectors](crate::connector). `connection` has the grants of their users, `demand` the times of their mints, and
 //! `login` the steps of hosted logins.
 
+mod amendment;
 mod connection;
 mod demand;
 mod login;
@@ -37,6 +38,25 @@ impl Tx<'_> {
     }
 
     pub(super) fn update_connector(&mut self, command: &UpdateConnector) -> Outcome {
+        let template = self.sole_credential(&self.connector(command.id)?)?.id;
+        let before = self.stored_as_amendment(&template);
+        let done = self.write_connector(command)?;
+
+        // A pending amendment must not take this later change back when it applies.
+        if let Some((before, after)) = before.zip(self.stored_as_amendment(&template)) {
+            self.update_pending(&template, |pending| {
+                for amendment in &mut pending.queue {
+                    amendment.merge(&before, &after);
+                }
+            });
+        }
+        if command.resume {
+            self.wake_tester(&template);
+        }
+        Ok(done)
+    }
+
+    fn write_connector(&mut self, command: &UpdateConnector) -> Outcome {
         let mut provider = self.connector(command.id)?;
         let expected = Some(command.expected_version);
         check_version(Kind::Connector, provider.version, expected)?;
@@ -57,6 +77,7 @@ impl Tx<'_> {
             refresh.material = new.material.clone().into();
             self.require_log_purge();
             self.put_credential(template);
+            self.retry_revocations(command.id);
         }
         let old = provider
             .connector

@@ -7,7 +7,7 @@ use crate::apply::Tx;
 use crate::command::{DeleteConnection, Refusal};
 use crate::credential::{Credential, RefreshConfig};
 use crate::profile::revocation::Reach;
-use crate::revocation::{End, Revocation, Work};
+use crate::revocation::{Revocation, Work};
 use crate::version::Feature;
 
 const NO_ENDPOINT: &str = "the connector has no revocation endpoint";
@@ -49,14 +49,14 @@ impl Tx<'_> {
         let known = self.state.revocations_of(&credential.id).map(Arc::as_ref);
         opened.extend(known.filter(|r| r.is_running()).cloned());
         for mut revocation in opened {
-            if let Some(work) = revocation.work_mut() {
+            // These secrets are sealed for this connection, and the list can include grants of earlier holders.
+            if revocation.id.credential == credential.id
+                && let Some(work) = revocation.work_mut()
+            {
                 work.material.extend(command.material.clone());
             }
-            match self.why_kept(&revocation).zip(revocation.work().cloned()) {
-                Some((cause, work)) => {
-                    self.end_revocation(revocation, &work, End::Kept(cause))?;
-                }
-                None => self.put_revocation(revocation),
+            if !self.withhold(&revocation, Some(&credential.id))? {
+                self.put_revocation(revocation);
             }
         }
         Ok(())
@@ -84,7 +84,11 @@ impl Tx<'_> {
         if !work.has_endpoint() {
             return Some(NO_ENDPOINT.to_owned());
         }
-        if work.config.revocation.reach != Some(Reach::Account) {
+
+        // From feature level 5 on, `withhold` looks at all holders of the account instead.
+        if self.state.has(Feature::SharedGrants)
+            || work.config.revocation.reach != Some(Reach::Account)
+        {
             return None;
         }
         let names = self.state.provider_names.iter();

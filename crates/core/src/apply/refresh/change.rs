@@ -17,6 +17,7 @@ use crate::credential::{
 };
 use crate::doubt::served;
 use crate::encoding::is_default;
+use crate::id::CredentialId;
 use crate::id::Position;
 use crate::mint::{Failure, FailureClass, SealedMint};
 use crate::provider::limit;
@@ -38,6 +39,8 @@ const REJECTION_SHOWN: Duration = Duration::from_secs(3_600);
 /// How the mint of a trial ended without a value.
 pub(crate) enum TrialEnd<'a> {
     Failed(&'a Failure),
+    /// The issuer refused the connector's client, and another version of it may work.
+    Excused(&'a Failure),
     Expired,
     Abandoned,
 }
@@ -85,6 +88,7 @@ impl Tx<'_> {
         let next = self.new_refresh(configure, None, (self.stamp.at, Reason::First));
         let epoch = next.epoch;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        self.cancel_amendments(refresh);
         let changes = refresh.change_at(self.stamp.position);
         changes.rejected = None;
         let replaced = changes.trial.replace(Box::new(Trial {
@@ -134,6 +138,32 @@ impl Tx<'_> {
 
         let can_return =
             is_tested || (is_working && refresh.health.verdict != Verdict::Misconfigured);
+
+        // An undo from before the upgrade means that the stored material is itself untested.
+        let has_undo = refresh.changes.iter().any(|changes| changes.undo.is_some());
+        if changes_request && can_return && !has_undo && self.state.has(Feature::PendingAmendments)
+        {
+            self.stage_amendment(&mut refresh, command);
+            if let (Some(value), Some(end)) = (&mut credential.value, command.expires_at) {
+                self.expire_by_date(value, end.time());
+                credential.touched = self.stamp.position;
+            }
+            credential.refresh = Some(refresh);
+            self.put_credential(credential);
+            self.record_amendment(id)?;
+            return changed(true);
+        }
+
+        if changes_request {
+            self.cancel_amendments(&mut refresh);
+        } else if let Some(pending) = refresh.pending_mut()
+            && *old != *config
+        {
+            for amendment in &mut pending.queue {
+                amendment.config = amendment.config.with_timing_of(config);
+            }
+        }
+
         let undo = (changes_request && can_return).then(|| self.undo_of(&credential, &refresh));
         let changes = refresh.change_at(self.stamp.position);
         changes.rejected = None;
@@ -167,12 +197,17 @@ impl Tx<'_> {
         }
         self.put_credential(credential);
         if is_changed || mints {
-            let mut provider = self.provider(id.provider)?;
-            provider.version += 1;
-            self.put_provider(provider);
-            self.audit_change("amend-refresh", id);
+            self.record_amendment(id)?;
         }
         changed(is_changed)
+    }
+
+    fn record_amendment(&mut self, id: &CredentialId) -> Result<(), Refusal> {
+        let mut provider = self.provider(id.provider)?;
+        provider.version += 1;
+        self.put_provider(provider);
+        self.audit_change("amend-refresh", id);
+        Ok(())
     }
 
     fn undo_of(&self, credential: &Credential, refresh: &Refresh) -> Box<Undo> {
@@ -273,6 +308,11 @@ impl Tx<'_> {
         };
         let (settled, audited, cause) = match *end {
             TrialEnd::Abandoned => (TicketEnd::Abandoned, MintEnd::Abandoned, None),
+            TrialEnd::Excused(failure) => (
+                TicketEnd::Failed,
+                MintEnd::Failed(failure.cause.clone()),
+                None,
+            ),
             TrialEnd::Expired => {
                 let cause = "its mint did not end before the ticket expired".to_owned();
                 (TicketEnd::Voided, MintEnd::InDoubt, Some(cause))

@@ -1,10 +1,12 @@
 //! Operator commands for refreshes: configure, rotate, delete.
 
+mod amendment;
 pub(crate) mod change;
 pub(crate) mod derived;
 pub(crate) mod doubt;
 mod replaced;
 pub(crate) mod revocation;
+mod shared_grant;
 mod shrinking;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +23,7 @@ use crate::credential::{
     Credential, Early, Health, Phase, Reason, Refresh, Settled, TicketEnd, Verdict,
 };
 use crate::id::AuthorizationEpoch;
+use crate::mint::FailureKind;
 use crate::provider::limit;
 use crate::refresh;
 use crate::time::{UnixMs, millis};
@@ -116,6 +119,7 @@ impl Tx<'_> {
                 remedy: String::new(),
                 since: self.stamp.at,
                 is_final: false,
+                kind: FailureKind::Other,
             },
             last_mint_at: old.and_then(|r| r.last_mint_at),
             lost: None,
@@ -175,6 +179,10 @@ impl Tx<'_> {
         }
         make_due(refresh, self.stamp.at);
         refresh.is_wanted = self.marks_demand(refresh);
+        if let Some(pending) = refresh.pending_mut() {
+            // The operator wants a token even if the amendment is rejected.
+            pending.former_due = None;
+        }
         self.audit_change("rotate-credential", id);
         self.put_credential(credential);
         self.hasten_retry(id);
@@ -197,7 +205,7 @@ impl Tx<'_> {
             return changed(is_useless && self.hasten_retry(id));
         }
         if early == Early::Irreplaceable {
-            credential.count_refusal(self.stamp);
+            credential.count_refusal(self.stamp, self.storable(FailureKind::RefusedByApi));
             self.audit_routine_change(
                 "report-refusal",
                 format_args!("{id} generation {generation}"),

@@ -4,6 +4,7 @@
 //! the two are known to be independent, the revocation of the old grant is *held* until the new one is revoked.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use crate::apply::Tx;
 use crate::credential::{Credential, Refresh};
@@ -24,12 +25,29 @@ impl Tx<'_> {
         };
         match is.and_then(|is| is.refresh.as_ref()) {
             Some(new) if new.epoch == old.epoch => {}
-            Some(new) => drop(self.hold(was, old, new)),
+            Some(new) => {
+                self.hold(was, old, new);
+                self.pass_on_deferred(was, new);
+            }
             None => {
-                for held in self.held(&was.id) {
+                // A deletion with revocation has already taken these, and stores them again.
+                for held in [self.held(&was.id), self.released_by(was, None)].concat() {
                     self.remove_revocation(&held.id);
                 }
             }
+        }
+    }
+
+    /// Releases the revocations that waited for a grant that a login has replaced.
+    fn pass_on_deferred(&mut self, was: &Credential, new: &Refresh) {
+        for mut revocation in self.released_by(was, None) {
+            // The login may be for the same account. Its mint shows that before the first attempt checks again.
+            if new.account().is_none()
+                && let Some(work) = revocation.work_mut()
+            {
+                work.start_at(self.stamp.at + Duration::from_millis(self.settings().ticket_ttl_ms));
+            }
+            self.put_revocation(revocation);
         }
     }
 
@@ -57,9 +75,12 @@ impl Tx<'_> {
     /// The held revocations of a credential, the oldest first.
     fn held(&self, id: &CredentialId) -> Vec<Revocation> {
         let all = self.state.revocations_of(id).map(Arc::as_ref);
-        all.filter(|r| r.work().is_some_and(|work| work.is_held))
-            .cloned()
-            .collect()
+        all.filter(|r| {
+            r.work()
+                .is_some_and(|work| work.is_held && !work.is_deferred)
+        })
+        .cloned()
+        .collect()
     }
 
     /// The held revocations of a credential whose grant this command revokes, made due.
@@ -85,6 +106,8 @@ impl Tx<'_> {
                 work.material.extend([token]);
             }
         }
+
+        all.extend(self.released_by(credential, Some(&credential.id)));
         all
     }
 }

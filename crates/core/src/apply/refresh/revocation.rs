@@ -13,6 +13,7 @@ use crate::command::{
 use crate::credential::{Credential, PendingRevocation, Phase, Refresh, Value};
 use crate::derived;
 use crate::id::{Attempt, CredentialId, TicketId};
+use crate::mint::FailureKind;
 use crate::mint::{FailureClass, SealedMint};
 use crate::profile::revocation::TokenKind;
 use crate::record::Key;
@@ -179,8 +180,8 @@ impl Tx<'_> {
         if work.needless_from.is_some_and(|end| end <= now) {
             return self.end_revocation(revocation, &work, End::Expired);
         }
-        if let Some(cause) = self.why_kept(&revocation) {
-            return self.end_revocation(revocation, &work, End::Kept(cause));
+        if self.withhold(&revocation, None)? {
+            return Ok(Done::Settled);
         }
         if work.is_over(now) {
             let cause = work.why_over();
@@ -230,7 +231,13 @@ impl Tx<'_> {
         let backoff = Duration::from_millis(work.backoff_ms(failure.retry_after_ms));
         work.cause.clone_from(&failure.cause);
         work.due_at = now + backoff;
-        if is_final(failure.class, &work) || work.is_over(work.due_at) {
+
+        // An operator can still correct the client secret of a connector.
+        let is_correctable = self.kind_of(failure) == FailureKind::InvalidClient
+            && work
+                .connector
+                .is_some_and(|id| self.state.providers.contains_key(&id));
+        if (is_final(failure.class, &work) && !is_correctable) || work.is_over(work.due_at) {
             return self.end_revocation(revocation, &work, End::NotRevoked(failure.cause.clone()));
         }
         work.claim = None;
@@ -296,6 +303,16 @@ impl Tx<'_> {
     /// The revocations of the tokens that are derived from a grant that is being revoked. Not every issuer ends them
     /// with it.
     pub(crate) fn of_family(&self, parent: &CredentialId) -> Vec<Revocation> {
+        // Revoking a derived token may revoke its whole account (RFC 7009 §2.1).
+        let grant = self
+            .state
+            .credentials
+            .get(parent)
+            .and_then(|parent| self.of_grant(parent));
+        if grant.is_some_and(|grant| self.dependent(&grant, Some(parent)).is_some()) {
+            return Vec::new();
+        }
+
         let refresh = self
             .state
             .credentials
@@ -378,6 +395,9 @@ impl Tx<'_> {
             needless_from: (counts_values && has_ended).then_some(now),
             ..self.new_work(&credential.id, refresh, due_at)
         };
+        if self.state.has(Feature::SharedGrants) {
+            work.token = credential.lasting_token();
+        }
         if work.is_lasting && token.is_some() {
             work.token_ends_at = credential.value.as_ref().and_then(|v| v.expires_at);
             work.needless_from = work
@@ -410,6 +430,8 @@ impl Tx<'_> {
             connector: refresh.connector().filter(|_| is_lasting),
             token_ends_at: None,
             account: refresh.account().map(str::to_owned),
+            token: None,
+            is_deferred: false,
         };
         work.start_at(due_at);
         work

@@ -8,6 +8,7 @@ use crate::connector::LOGIN_SCOPE;
 use crate::credential::{Refresh, Verdict};
 use crate::granted::Scopes;
 use crate::id::CredentialId;
+use crate::mint::FailureKind;
 use crate::mint::{Failure, FailureClass, SealedMint};
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
@@ -80,7 +81,8 @@ impl Tx<'_> {
                         .is_none_or(|asked| !is_known || asked.covers(scope))
             }),
             Err(f)
-                if f.class == FailureClass::ConfigRefused && f.cause.contains("invalid_scope") => {}
+                if f.class == FailureClass::ConfigRefused
+                    && self.kind_of(f) == FailureKind::InvalidScope => {}
             Err(_) => return,
         }
         if !lost.is_empty() {

@@ -15,6 +15,7 @@ use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::id::ProviderId;
+use crate::merge::{merge_list, merge_value};
 use crate::small_map::SmallMap;
 use crate::time::UnixMs;
 
@@ -61,7 +62,7 @@ impl FromStr for UserId {
 }
 
 /// What makes a provider a connector.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Connector {
     /// The addresses to which a login may return.
     pub return_to: Vec<String>,
@@ -72,6 +73,36 @@ pub struct Connector {
     /// The name of the app on the hosted pages; may be empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub app_name: String,
+}
+
+impl Connector {
+    /// Whether it has settings that need [`ConnectionDetails`](crate::version::Feature::ConnectionDetails).
+    pub(crate) fn has_details(&self) -> bool {
+        !self.app_name.is_empty()
+    }
+
+    /// Whether users would be shown the same app and be sent to the same places.
+    pub fn looks_like(&self, other: &Self) -> bool {
+        *self
+            == Self {
+                keep_alive_ms: self.keep_alive_ms,
+                ..other.clone()
+            }
+    }
+
+    /// Takes over each setting that differs between `from` and `to`.
+    pub(crate) fn merge(&mut self, from: &Self, to: &Self) {
+        let Self {
+            return_to,
+            connect_url,
+            keep_alive_ms,
+            app_name,
+        } = self;
+        merge_list(return_to, &from.return_to, &to.return_to);
+        merge_value(connect_url, &from.connect_url, &to.connect_url);
+        merge_value(keep_alive_ms, &from.keep_alive_ms, &to.keep_alive_ms);
+        merge_value(app_name, &from.app_name, &to.app_name);
+    }
 }
 
 /// What makes a provider the connection of a user.

@@ -9,6 +9,7 @@ use super::{LOGIN_SCOPE, MissingGrant, Usage, UserId, login};
 use crate::client::OAuthClient;
 use crate::credential::{Credential, Phase, Refresh, RefreshConfig, Verdict};
 use crate::id::{CredentialId, ProviderId};
+use crate::profile::login::setting;
 use crate::provider::{Provider, Sandbox};
 use crate::refresh;
 use crate::state::State;
@@ -48,6 +49,11 @@ impl RefreshConfig {
     /// login.
     #[must_use]
     pub fn following(&self, template: &Self) -> Self {
+        // A grant belongs to its client, even after the connector has registered another one.
+        if self.material.get("client_id") != template.material.get("client_id") {
+            return self.clone();
+        }
+
         let mut config = Self {
             material: template.material.clone(),
             material_ends: BTreeMap::new(),
@@ -147,6 +153,19 @@ impl Credential {
         has_ended.then_some(MissingGrant::Ended)
     }
 
+    /// Whether it is a connection that has never had a grant, because the issuer refused its first login.
+    pub fn is_failed_login(&self) -> bool {
+        let is_refused = self.refresh.as_ref().is_some_and(|refresh| {
+            refresh.is_logging_in()
+                && refresh.trial().is_none()
+                && matches!(
+                    refresh.health.verdict,
+                    Verdict::NeedsReauthorization | Verdict::Misconfigured
+                )
+        });
+        is_refused && self.is_connection() && self.generation.0 == 0 && self.phase == Phase::Idle
+    }
+
     /// Whether it has exchanged the code of a hosted login since it was `before`.
     pub fn has_logged_in_since(&self, before: &Self) -> bool {
         let minting = self.refresh.as_ref();
@@ -156,6 +175,27 @@ impl Credential {
 }
 
 impl State {
+    /// Whether Evermint has registered the OAuth client of a credential by itself.
+    pub fn has_dynamic_client(&self, credential: &Credential) -> bool {
+        let provider = self.providers.get(&credential.client_holder().provider);
+        let registration = provider.and_then(|provider| provider.config.get(setting::REGISTRATION));
+        registration.is_some_and(|kind| kind == setting::DYNAMIC)
+    }
+
+    /// Whether a connection's grant belongs to a client that its connector has replaced.
+    pub fn has_former_client(&self, connection: &Credential) -> bool {
+        fn client(credential: &Credential) -> Option<&String> {
+            credential
+                .refresh
+                .as_ref()?
+                .config
+                .material
+                .get("client_id")
+        }
+        self.template_of(connection)
+            .is_some_and(|template| client(template) != client(connection))
+    }
+
     /// The connection of a user.
     pub fn connection(&self, connector: ProviderId, user: &UserId) -> Option<&Arc<Provider>> {
         let id = self.connections.get(&(connector, user.clone()))?;

@@ -69,6 +69,7 @@ pub fn failure(class: FailureClass) -> Failure {
         class,
         cause: "the issuer said so".to_owned(),
         remedy: "do something".to_owned(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

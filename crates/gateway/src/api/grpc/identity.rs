@@ -75,6 +75,7 @@ pub(super) fn encode(
     let keys = issuer.published(now).iter().map(|key| v1::IdentityKey {
         id: key.id.to_string(),
         signs: issuer.signer(now) == Some(key),
+        needs_export: issuer.unexported == Some(key.id),
         signs_from_ms: key.signs_from.map(|from| state.date(from).0),
     });
     Some(v1::ClusterIdentity {

@@ -13,10 +13,12 @@ use tonic::{Request, Response, Status};
 
 use super::refreshes::refresh_request;
 use super::{Services, encode, named, open, page};
+use crate::error;
 use crate::operations::Written;
-use crate::operations::commit::Effort;
+use crate::operations::commit::{PENDING, Probe, Verification, Wait};
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, Mode, PlainValue, Subject};
+use crate::operations::plan::change::{Change, Mode, PlainValue, SecretSource, Subject};
+use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
 
 #[tonic::async_trait]
@@ -29,10 +31,10 @@ impl Providers for Services {
         let mut fields = RequestValidator::default();
         let new = new_provider(&mut fields, request);
         let (subject, change) = fields.finish(|| new)?;
-        let effort = Effort::new(!change.skip_check, false);
+        let verification = Verification::new(Probe::First, Wait::ForEdits);
         let written = self
             .operations
-            .change(&call, &subject, change, effort)
+            .change(&call, &subject, change, verification)
             .await?;
         let (provider, refreshes) = self.registered(&written);
         Ok(Response::new(v1::CreateProviderResponse {
@@ -109,13 +111,28 @@ impl Providers for Services {
             ..Change::default()
         };
         let subject = fields.finish(|| Some(Subject::new(workspace?, new_name.or(name)?)))?;
-        let effort = Effort::new(!request.skip_check, request.wait);
+
+        let wait = if request.wait {
+            Wait::Always
+        } else {
+            Wait::ForEdits
+        };
         let written = self
             .operations
-            .change(&call, &subject, change, effort)
+            .change(
+                &call,
+                &subject,
+                change,
+                Verification::new(Probe::First, wait),
+            )
             .await?;
+        if request.wait && written.result.is_pending {
+            return Err(error::new(Reason::OutcomeUnknown, PENDING).into());
+        }
+
         let (provider, refreshes) = self.registered(&written);
         Ok(Response::new(v1::UpdateProviderResponse {
+            pending: written.result.is_pending,
             known_refresh_token: written.result.is_token_known(),
             provider,
             position: written.position.0,
@@ -158,6 +175,11 @@ impl Services {
             provider.map(|p| encode::provider(state, p, now)),
             refreshes
                 .filter_map(|c| encode::refresh(state, self.operations.catalog(), c, now))
+                // An earlier change may be pending although this one has been applied.
+                .map(|status| v1::RefreshStatus {
+                    change_pending: status.change_pending && written.result.is_pending,
+                    ..status
+                })
                 .collect(),
         )
     }
@@ -198,7 +220,7 @@ pub(super) fn values(
 ) -> BTreeMap<String, PlainValue> {
     fields.count("credentials", credentials.len(), limit::CREDENTIALS);
     let value = |credential: v1::StaticCredential| PlainValue {
-        secret: Secret::from(credential.value),
+        secret: SecretSource::Given(Secret::from(credential.value)),
         expires_at: expiry(credential.expires_at_ms.unwrap_or(0)),
     };
     credentials

@@ -5,18 +5,19 @@ use std::time::Duration;
 
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::TicketId;
-use evermint_core::identity::{HOST_FAILURE, Identity};
+use evermint_core::identity::Identity;
+use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass, MintOrder, Minted};
 use evermint_core::profile::ConfigKey;
 use evermint_core::strategy::Strategy;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-use super::Effort;
+use super::{Probe, Verification};
 use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, Mode};
+use crate::operations::plan::change::Change;
 use crate::operations::plan::grant::Token;
 use crate::operations::plan::refresh::PlannedRefresh;
 use crate::operations::refresh::dry_run::DryRunDeadline;
@@ -30,71 +31,101 @@ const LOGIN_WAIT: Duration = Duration::from_secs(15);
 
 const PROJECT: &str = "project_id";
 
+/// Whether the issuer's responses have added something to a change.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Check {
+    Unchanged,
+    Amended,
+}
+
 impl Operations {
-    /// Probes new material, and exchanges the code of a login if the material has one. Returns whether that has added
-    /// something to the change.
-    pub(super) async fn ask_issuer(
+    /// Probes new material, and exchanges the code of a login if the material has one.
+    pub(super) async fn check_with_issuer(
         &self,
         change: &mut Change,
         planned: &Planned,
-        effort: Effort,
-    ) -> Result<bool, Error> {
-        let asked = async {
-            let (mut has_added, new) = (false, |refresh: &&PlannedRefresh| {
-                refresh.token == Token::New
-            });
-            for refresh in planned.refreshes.iter().filter(new) {
-                let config = &refresh.plan.config;
-                let project = self.missing_project(planned, config);
-                // `evermint integrate` makes the trust from the stored provider, whose first mint reports a missing one.
-                let is_untrusted = planned.is_new && config.cluster_subject().is_some();
-                if is_untrusted
-                    || !(effort.probes || (project.is_some() && change.mode == Mode::Declare))
-                {
-                    continue;
-                }
-                let minted = self
-                    .probe(refresh, effort.until.min(Instant::now() + PROBE_WAIT))
-                    .await?;
-                if let Some((key, found)) =
-                    project.zip(minted.and_then(|mut m| m.settings.remove(PROJECT)))
-                    && key.format.check(&found).is_ok()
-                {
-                    change.config.insert(key.name, found);
-                    has_added = true;
-                }
-            }
-            let login = planned
-                .refreshes
-                .first()
-                .filter(new)
-                .filter(|r| r.plan.config.strategy.consumes_material() && !r.lacks_login());
-            let Some(refresh) = login.filter(|_| change.deferred.is_none()) else {
-                return Ok(has_added);
-            };
-            let mut order = order(refresh, Instant::now() + LOGIN_WAIT);
-            order
-                .config
-                .fixed_urls
-                .extend(planned.login.api_urls.clone());
-            let finished = self
-                .ports
-                .prober
-                .finish_login(order, &planned.login.wanted)
-                .await;
-            finished
-                .map(|found| {
-                    change.exchanged = (!found.material.is_empty()).then_some(found);
-                    has_added || change.exchanged.is_some()
-                })
-                .map_err(|failure| {
-                    error::not_written(Reason::LoginFailed, "the login did not succeed", &failure)
-                })
+        verification: Verification,
+    ) -> Result<Check, Error> {
+        if self.is_copy() || planned.refreshes.is_empty() {
+            return Ok(Check::Unchanged);
+        }
+
+        let checks = async {
+            let probed = self
+                .probe_new_material(change, planned, verification)
+                .await?;
+            let exchanged = self.exchange_code(change, planned).await?;
+            Ok(probed.max(exchanged))
         };
-        self.shutdown
-            .run_until_cancelled(asked)
-            .await
-            .unwrap_or_else(|| Err(error::shutting_down()))
+        let checked = self.shutdown.run_until_cancelled(checks).await;
+        checked.unwrap_or_else(|| Err(error::shutting_down()))
+    }
+
+    async fn probe_new_material(
+        &self,
+        change: &mut Change,
+        planned: &Planned,
+        verification: Verification,
+    ) -> Result<Check, Error> {
+        let mut check = Check::Unchanged;
+        for refresh in &planned.refreshes {
+            let config = &refresh.plan.config;
+            let project = self.missing_project(planned, config);
+            let is_wanted = match verification.probe {
+                Probe::First => !change.skip_check,
+                Probe::ForSettings => project.is_some(),
+                Probe::Never => false,
+            };
+
+            // `evermint integrate` makes the trust from the stored provider, whose first mint reports a missing one.
+            let is_untrusted = planned.is_new && config.cluster_subject().is_some();
+            if !is_wanted || is_untrusted || refresh.token != Token::New {
+                continue;
+            }
+
+            let until = verification.until.min(Instant::now() + PROBE_WAIT);
+            let minted = self.probe(refresh, until).await?;
+            let found = minted.and_then(|mut minted| minted.settings.remove(PROJECT));
+            if let Some((key, found)) = project.zip(found)
+                && key.format.check(&found).is_ok()
+            {
+                change.config.insert(key.name, found);
+                check = Check::Amended;
+            }
+        }
+        Ok(check)
+    }
+
+    async fn exchange_code(&self, change: &mut Change, planned: &Planned) -> Result<Check, Error> {
+        let refresh = planned.login_refresh()?;
+        let may_be_code = refresh.token == Token::New
+            && refresh.plan.config.strategy.consumes_material()
+            && !refresh.lacks_login();
+
+        // The code of a hosted login is exchanged by the first mint instead.
+        if !may_be_code || change.deferred.is_some() {
+            return Ok(Check::Unchanged);
+        }
+
+        let mut order = order(refresh, Instant::now() + LOGIN_WAIT);
+        order
+            .config
+            .fixed_urls
+            .extend(planned.login.api_urls.clone());
+        let finished = self
+            .ports
+            .prober
+            .finish_login(order, &planned.login.wanted)
+            .await;
+        let finished = finished.map_err(|failure| {
+            error::not_written(Reason::LoginFailed, "the login did not succeed", &failure)
+        })?;
+        if finished.material.is_empty() {
+            return Ok(Check::Unchanged);
+        }
+
+        change.exchanged = Some(finished);
+        Ok(Check::Amended)
     }
 
     /// Asks for a token and discards it, if that does not use up the material. An issuer that is busy or cannot be
@@ -141,7 +172,7 @@ impl Operations {
 
 /// What a failed probe has shown, unless the failure may pass.
 fn refusal(config: &RefreshConfig, failure: &Failure) -> Option<&'static str> {
-    let is_of_host = failure.cause.starts_with(HOST_FAILURE);
+    let is_of_host = failure.kind == FailureKind::HostIdentity;
     match failure.class {
         FailureClass::Unsent | FailureClass::UnknownRefusal if is_of_host => {
             Some("the credential cannot be minted")
@@ -156,7 +187,8 @@ fn refusal(config: &RefreshConfig, failure: &Failure) -> Option<&'static str> {
     }
 }
 
-fn order(refresh: &PlannedRefresh, until: Instant) -> MintOrder {
+/// The input of a request that needs no ticket.
+pub(crate) fn order(refresh: &PlannedRefresh, until: Instant) -> MintOrder {
     MintOrder {
         credential: refresh.id.clone(),
         ticket: TicketId(Uuid::new_v4().as_u128()),

@@ -1,19 +1,22 @@
 //! Carries a [plan](super::plan) out: checks the role, asks the issuer, proposes the command, and waits for its test.
 
-mod issuer;
+pub(super) mod issuer;
 mod older_clusters;
+mod outcome;
 
 use std::time::Duration;
 
 use evermint_core::command::{ApplyPlan, Command};
-use evermint_core::id::{CredentialId, Position};
-use evermint_core::state::State;
+use evermint_core::id::Position;
 use evermint_core::version::Feature;
 use tokio::time::Instant;
+use uuid::Uuid;
 
-use super::plan::change::{Change, Mode, Subject};
-use super::plan::{self, Planned};
-use super::refresh::refreshes::{RotateRequest, RotationOutcome};
+use self::issuer::Check;
+pub(crate) use self::outcome::PENDING;
+use self::outcome::TestOutcome;
+use super::plan::change::{Change, Subject};
+use super::plan::{self, Permissions, Planned, TESTERS_MAX};
 use super::{Operations, RETRY_EVERY, Written};
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
@@ -23,25 +26,53 @@ use crate::reason::Reason;
 /// Longest wait of one call for mints, within the deadline of the command line.
 const MINT_WAIT: Duration = Duration::from_secs(25);
 
-/// Most users whose connections test one change of a connector.
-const TESTERS_MAX: usize = 3;
+/// Longest pause after a first conflict with another writer. It doubles up to [`RETRY_EVERY`].
+const CONFLICT_BACKOFF: Duration = Duration::from_millis(4);
 
-/// What a call does besides writing.
+/// Whether the issuer is asked for a token before new material is stored.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Probe {
+    /// It is, unless the request skips checks or the probe would use the material up.
+    First,
+    /// Only to learn a setting that the host supplies.
+    ForSettings,
+    Never,
+}
+
+/// Whether the call waits for the mint that tests new material.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wait {
+    Always,
+    /// Only if other edits depend on the test.
+    ForEdits,
+    Never,
+}
+
+/// How a call verifies its change with the issuer.
 #[derive(Clone, Copy)]
-pub(crate) struct Effort {
-    /// Asks the issuer for a token first, if that uses nothing up.
-    pub(crate) probes: bool,
-    /// Fails unless new material passes its test in time. Otherwise, the call waits only if other edits depend on it.
-    pub(crate) waits: bool,
+pub(crate) struct Verification {
+    probe: Probe,
+    wait: Wait,
+    /// Whether the caller has just caught up with the leader.
+    is_caught_up: bool,
     pub(crate) until: Instant,
 }
 
-impl Effort {
-    pub(crate) fn new(probes: bool, waits: bool) -> Self {
+impl Verification {
+    pub(crate) fn new(probe: Probe, wait: Wait) -> Self {
         Self {
-            probes,
-            waits,
+            probe,
+            wait,
+            is_caught_up: false,
             until: Instant::now() + MINT_WAIT,
+        }
+    }
+
+    /// For a batch of changes that has asked the leader once for all of them.
+    pub(crate) fn after_catching_up(self) -> Self {
+        Self {
+            is_caught_up: true,
+            ..self
         }
     }
 }
@@ -55,90 +86,78 @@ impl Operations {
         change: &Change,
     ) -> Result<Planned, Error> {
         call.require(Role::Maintainer, &subject.workspace)?;
-        let edits_all = call
-            .require(Role::Maintainer, RoleTarget::Everywhere)
-            .is_ok();
+        let permissions = Permissions {
+            is_editor: call.require(Role::Editor, &subject.workspace).is_ok(),
+            spans_workspaces: call
+                .require(Role::Maintainer, RoleTarget::Everywhere)
+                .is_ok(),
+        };
+
         let state = self.state();
         self.bundles.load_keys(&state);
-        let planned = plan::plan(&state, &self.ports, subject, change, edits_all)?;
+        let planned = plan::plan(&state, &self.ports, subject, change, permissions)?;
+
         call.require(planned.role, &subject.workspace)?;
         Ok(planned)
     }
 
-    /// Creates or changes a provider or a connector, whole or not at all.
+    /// Creates or changes a provider or a connector atomically. The change is applied, is
+    /// [pending](Planned::is_pending), or is rejected with an error.
     pub(crate) async fn change(
         &self,
         call: &Call,
         subject: &Subject,
         mut change: Change,
-        effort: Effort,
+        verification: Verification,
     ) -> Result<Written<Planned>, Error> {
         let permit = call.require(Role::Maintainer, &subject.workspace)?;
-        let mut catches_up = false;
-        let (mut is_asked, mut testers) = (self.is_copy(), 0);
+        let mut planned = self
+            .first_plan(call, subject, &change, verification)
+            .await?;
+
+        // The issuer's response can add to the change, and then the plan is out of date.
+        if Box::pin(self.check_with_issuer(&mut change, &planned, verification)).await?
+            == Check::Amended
+        {
+            planned = self.fresh_plan(call, subject, &change).await?;
+        }
+
+        let mut conflicts = 0;
+        let mut testers = 1;
         loop {
-            let state = self.replica.read(catches_up).await?;
-            let planned = self.plan(call, subject, &change);
-            // Declarations catch up together, and most other changes need no question to the leader.
-            let may_be_stale =
-                !std::mem::replace(&mut catches_up, true) && change.mode != Mode::Declare;
-            if may_be_stale && !planned.as_ref().is_ok_and(|planned| planned.is_independent) {
-                continue;
-            }
-            let result = planned?;
-            if !std::mem::replace(&mut is_asked, true)
-                && Box::pin(self.ask_issuer(&mut change, &result, effort)).await?
-            {
-                continue;
-            }
-            let plan = &result.command;
-            let position = match self.commit(&permit, plan.clone()).await {
+            let position = match self.commit(&permit, planned.command.clone()).await {
                 Ok(position) => position,
-                Err(error) if Instant::now() >= effort.until => return Err(error),
-                Err(error) if error.reason == Reason::VersionMismatch => continue,
-                Err(error) if matches!(error.reason, Reason::TicketOutstanding | Reason::Stale) => {
-                    tokio::time::sleep(RETRY_EVERY).await;
+                Err(error) => {
+                    pause_before_retry(error, conflicts, verification.until).await?;
+                    conflicts += 1;
+                    planned = self.fresh_plan(call, subject, &change).await?;
                     continue;
                 }
-                Err(error) => return Err(error),
             };
-            let waits = change.deferred.is_none() && (effort.waits || !plan.edits.is_empty());
-            let awaited = if waits { &plan.awaits[..] } else { &[] };
-            match self
-                .await_tests(&state, awaited, position, effort.until)
-                .await
-            {
-                Err(error) if error.reason == Reason::OutcomeUnknown && !effort.waits => {}
-                Err(error)
-                    if error.reason == Reason::MaterialRefused
-                        && result.provider.is_connector() =>
-                {
-                    // The change is to blame only if this user's grant works without it.
-                    let wait = effort.until.saturating_duration_since(Instant::now());
-                    let control = self.rotate(
-                        call,
-                        &permit,
-                        awaited[0].clone(),
-                        RotateRequest {
-                            revoke_after: None,
-                            wait,
-                        },
-                    );
-                    testers += 1;
-                    if testers == TESTERS_MAX
-                        || !matches!(control.await?.result.0, RotationOutcome::Failed)
-                    {
-                        return Err(error::new(
-                            error.reason,
-                            format!("{error}; --no-check stores it without a test"),
-                        ));
+
+            match self.outcome_of(&planned, position, verification).await {
+                TestOutcome::Applied => {}
+                TestOutcome::Pending => planned.is_pending = true,
+                TestOutcome::Rejected(cause) => {
+                    let may_retry = testers < TESTERS_MAX
+                        && Box::pin(self.is_tester_broken(
+                            call,
+                            &permit,
+                            &planned,
+                            verification.until,
+                        ))
+                        .await?;
+                    if !may_retry {
+                        return Err(rejection(&planned, &cause));
                     }
+
+                    testers += 1;
+                    planned = self.fresh_plan(call, subject, &change).await?;
                     continue;
                 }
-                tested => tested?,
             }
             return Ok(Written {
-                result,
+                result: planned,
                 position,
                 state: self.state(),
             });
@@ -148,48 +167,71 @@ impl Operations {
     /// Proposes a plan, unless it has no steps. Returns its position.
     pub(crate) async fn commit(&self, permit: &Permit, plan: ApplyPlan) -> Result<Position, Error> {
         if plan.steps().next().is_none() {
-            Ok(self.state().meta.position)
-        } else if self.state().has(Feature::Plans) {
-            Ok(self
-                .propose(permit, Command::ApplyPlan(Box::new(plan)))
-                .await?
-                .position)
-        } else {
-            Box::pin(self.commit_in_steps(permit, plan)).await
+            return Ok(self.state().meta.position);
         }
+        if !self.state().has(Feature::Plans) {
+            return Box::pin(self.commit_in_steps(permit, plan)).await;
+        }
+
+        let command = Command::ApplyPlan(Box::new(plan));
+        Ok(self.propose(permit, command).await?.position)
     }
 
-    /// Waits for the mints that test the change at `position`, or the same change that was pending `before`.
-    async fn await_tests(
+    /// Plans from the local state, which saves a round trip to the leader if the plan does not depend on that state.
+    async fn first_plan(
         &self,
-        before: &State,
-        tested: &[CredentialId],
-        position: Position,
-        until: Instant,
-    ) -> Result<(), Error> {
-        for id in tested.iter().filter(|_| !self.is_copy()) {
-            let earlier = before.credentials.get(id).and_then(|c| c.pending_change());
-            let ended = self.wait_for(until, |state| {
-                let credential = state.credentials.get(id);
-                let rejected = credential.and_then(|c| c.refresh.as_ref()?.rejected());
-                let rejected =
-                    rejected.filter(|rejected| rejected.asked >= earlier.unwrap_or(position));
-                credential
-                    .is_none_or(|c| c.pending_change().is_none())
-                    .then(|| rejected.cloned())
-            });
-            let pending = "the issuer has not decided on the new material yet; the whole change applies when that has minted";
-            if let Some(rejected) = ended
-                .await
-                .ok_or_else(|| error::new(Reason::OutcomeUnknown, pending))?
-            {
-                let message = format!(
-                    "the new material did not mint, so nothing was changed: {}",
-                    rejected.cause
-                );
-                return Err(error::new(Reason::MaterialRefused, message));
-            }
+        call: &Call,
+        subject: &Subject,
+        change: &Change,
+        verification: Verification,
+    ) -> Result<Planned, Error> {
+        self.replica.read(false).await?;
+        let planned = self.plan(call, subject, change);
+        if verification.is_caught_up || planned.as_ref().is_ok_and(|planned| planned.is_independent)
+        {
+            return planned;
         }
-        Ok(())
+        self.fresh_plan(call, subject, change).await
+    }
+
+    async fn fresh_plan(
+        &self,
+        call: &Call,
+        subject: &Subject,
+        change: &Change,
+    ) -> Result<Planned, Error> {
+        self.replica.read(true).await?;
+        self.plan(call, subject, change)
+    }
+}
+
+/// Waits before a refused change is planned again. Returns the error if another attempt cannot help.
+async fn pause_before_retry(error: Error, conflicts: u32, until: Instant) -> Result<(), Error> {
+    let pause = match error.reason {
+        _ if Instant::now() >= until => return Err(error),
+        Reason::TicketOutstanding | Reason::Stale => RETRY_EVERY,
+        // Only one of the conflicting writers wins each round. The jitter spreads the others out.
+        Reason::VersionMismatch => {
+            let longest = CONFLICT_BACKOFF
+                .saturating_mul(2_u32.saturating_pow(conflicts))
+                .min(RETRY_EVERY);
+            longest * u32::from(Uuid::new_v4().as_bytes()[0]) / 255
+        }
+        _ => return Err(error),
+    };
+
+    tokio::time::sleep(pause).await;
+    Ok(())
+}
+
+fn rejection(planned: &Planned, cause: &str) -> Error {
+    let error = outcome::rejected(cause);
+    if planned.provider.is_connector() {
+        error::new(
+            error.reason,
+            format!("{error}; --no-check stores it without a test"),
+        )
+    } else {
+        error
     }
 }

@@ -10,9 +10,12 @@ use evermint_core::version::Feature;
 use tokio::time::Instant;
 
 use super::MINT_WAIT;
-use crate::auth::caller::Permit;
+use super::outcome::{self, TestOutcome};
+use crate::auth::caller::{Call, Permit};
 use crate::error::{self, Error};
 use crate::operations::Operations;
+use crate::operations::plan::Planned;
+use crate::operations::refresh::refreshes::{RotateRequest, RotationOutcome};
 use crate::reason::Reason;
 
 impl Operations {
@@ -22,7 +25,8 @@ impl Operations {
         permit: &Permit,
         mut plan: ApplyPlan,
     ) -> Result<Position, Error> {
-        let (state, until) = (self.state(), Instant::now() + MINT_WAIT);
+        let state = self.state();
+        let until = Instant::now() + MINT_WAIT;
         if !state.has(Feature::GrantTrials) {
             plan.refreshes = plan
                 .refreshes
@@ -30,6 +34,7 @@ impl Operations {
                 .map(|step| without_trial(&state, step))
                 .collect();
         }
+
         let has = state.meta.feature_level;
         if let Some(needs) = plan
             .steps()
@@ -38,7 +43,9 @@ impl Operations {
         {
             return Err(Refusal::FeatureLevel { needs, has }.into());
         }
-        let (mut position, mut refreshed) = (state.meta.position, None);
+
+        let mut position = state.meta.position;
+        let mut refreshed = None;
         if !plan.awaits.is_empty() {
             for step in std::mem::take(&mut plan.refreshes) {
                 refreshed = Some(self.propose(permit, step).await?.position);
@@ -48,18 +55,47 @@ impl Operations {
             } else {
                 &plan.awaits[..]
             };
-            let tested = self.await_tests(&state, awaited, position, until).await;
-            tested.map_err(|error| match error.reason {
-                Reason::OutcomeUnknown => error::new(error.reason, "the new material is stored and has not minted yet; repeat the change for its settings"),
-                _ => error,
-            })?;
+            match self.await_tests(awaited, position, until).await {
+                TestOutcome::Applied => {}
+                TestOutcome::Rejected(cause) => return Err(outcome::rejected(&cause)),
+                TestOutcome::Pending => {
+                    let message = "the new material is stored and has not minted yet; repeat the change for its settings";
+                    return Err(error::new(Reason::OutcomeUnknown, message));
+                }
+            }
         } else if let Some(Command::UpdateProvider(update)) = plan.edits.first_mut() {
             update.expected_version = plan.version;
         }
+
         for step in plan.edits.into_iter().chain(plan.refreshes) {
             position = self.propose(permit, step).await?.position;
         }
         Ok(refreshed.unwrap_or(position))
+    }
+
+    /// Whether the connection that rejected a connector's change fails without the change too, so that another one
+    /// should test it. With [`Feature::PendingAmendments`], the state machine has checked that already.
+    pub(super) async fn is_tester_broken(
+        &self,
+        call: &Call,
+        permit: &Permit,
+        planned: &Planned,
+        until: Instant,
+    ) -> Result<bool, Error> {
+        let mut awaited = planned.command.awaits.iter();
+        let Some(connection) = awaited.find(|id| id.provider != planned.provider.id) else {
+            return Ok(false);
+        };
+
+        let request = RotateRequest {
+            revoke_after: None,
+            wait: until.saturating_duration_since(Instant::now()),
+        };
+        let (outcome, _) = self
+            .rotate(call, permit, connection.clone(), request)
+            .await?
+            .result;
+        Ok(matches!(outcome, RotationOutcome::Failed))
     }
 }
 

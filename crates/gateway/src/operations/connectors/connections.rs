@@ -150,6 +150,15 @@ impl Operations {
             let prints = self
                 .sealer()
                 .fingerprints(&state, workspace, &config, token)?;
+
+            // Repeating an import must not bring back a user who has disconnected since.
+            if state.was_disconnected(connector.id, &grant.user, &prints) {
+                continue;
+            }
+
+            let known = state
+                .connection(connector.id, &grant.user)
+                .and_then(|known| state.sole_credential(known));
             let problem = if token.expose().starts_with(CODE.as_bytes()) {
                 Some("is no refresh token".to_owned())
             } else if users
@@ -157,7 +166,7 @@ impl Operations {
                 .is_some_and(|u| u != grant.user)
             {
                 Some("is also that of another user".to_owned())
-            } else if state.connection(connector.id, &grant.user).is_none() {
+            } else if known.is_none_or(|known| known.is_failed_login()) {
                 known_elsewhere(&state, workspace, &credential, &config, &prints)
                     .map(|why| format!("is refused: {why}"))
             } else {

@@ -54,6 +54,7 @@ impl Operations {
                 .find(|r| r.id.asked == position);
             let cause = match revocation.map(|r| &r.stage) {
                 Some(Stage::Ended(ended)) if matches!(ended.end, End::Kept(_)) => ended.end.cause(),
+                Some(Stage::Open(work)) if work.is_deferred => &work.cause,
                 Some(_) | None => "",
             };
             Disconnected {

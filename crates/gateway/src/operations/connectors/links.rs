@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_core::command::{Command, Connect, NewRefresh, UpdateConnector};
+use evermint_core::command::{Command, Connect, DropFailedLogin, NewRefresh};
 use evermint_core::connector::{LOGIN_SCOPE, UserId};
 use evermint_core::granted::{Granted, Scopes};
 use evermint_core::id::{CredentialId, ProviderId};
@@ -20,9 +20,10 @@ use uuid::Uuid;
 use super::connections::credential_of;
 use super::tenants::{Settings, UserSettings};
 use super::{ConnectorName, settings_of};
-use crate::auth::caller::{Call, Caller, Permit};
+use crate::auth::caller::{Call, Caller};
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
+use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::login::address::without_query;
 use crate::operations::login::steps::{Link, LinkChoices, Pending, StartPage, Target};
 use crate::operations::plan::Planned;
@@ -58,6 +59,9 @@ impl Operations {
         // A return address may have been removed a moment ago.
         self.replica.catch_up().await?;
         let (permit, connector) = self.connector_of(call, named, Role::Editor).await?;
+        let connector =
+            Box::pin(self.with_registered_client(call, &permit, connector, &user)).await?;
+
         let mut pending = self.login_of_user(call, &connector, user, &request)?;
         let listed = &settings_of(&connector)?.return_to;
         let is_operator = !matches!(call.caller, Caller::Client(_));
@@ -67,7 +71,7 @@ impl Operations {
             (None, [only]) => Some(only.clone()),
             (Some(url), _) if listed.contains(&without_query(&url)) => Some(url.into()),
             (Some(url), []) if is_operator => {
-                self.add_first_address(&permit, &connector, &url).await?;
+                self.add_first_address(call, &connector, &url).await?;
                 is_added = true;
                 Some(url.into())
             }
@@ -153,7 +157,7 @@ impl Operations {
     }
 
     /// The plan of a connector's login as it is stored.
-    fn stored_login_plan(
+    pub(super) fn stored_login_plan(
         &self,
         call: &Call,
         connector: &Provider,
@@ -185,21 +189,24 @@ impl Operations {
 
     async fn add_first_address(
         &self,
-        permit: &Permit,
+        call: &Call,
         connector: &Provider,
         url: &Url,
     ) -> Result<(), Error> {
-        let mut settings = settings_of(connector)?.clone();
-        settings.return_to.push(without_query(url));
-        let command = Command::UpdateConnector(Box::new(UpdateConnector {
-            id: connector.id,
-            expected_version: connector.version,
-            config: connector.config.clone(),
-            connector: settings,
-            template: None,
-            resume: false,
-        }));
-        self.propose(permit, command).await.map(drop)
+        let subject = Subject::new(connector.workspace.clone(), connector.name.clone());
+        let change = Change {
+            expected_version: Some(connector.version),
+            connector: Some(ConnectorChange {
+                add_return_to: vec![without_query(url)],
+                ..ConnectorChange::default()
+            }),
+            ..Change::default()
+        };
+
+        let verification = Verification::new(Probe::Never, Wait::Never);
+        Box::pin(self.change(call, &subject, change, verification))
+            .await
+            .map(drop)
     }
 
     /// Ends the login whose confirmation the browser of `user` has brought. The result is the connection, and whether
@@ -237,7 +244,20 @@ impl Operations {
                 Err(error) => return Err(error),
             }
         };
-        let is_pending = self.await_login(&credential, position).await?;
+
+        let outcome = self.await_login(&credential, position).await;
+        if outcome.is_err() && self.state().has(Feature::ConnectionCleanup) {
+            // The next link could not tell any more that the issuer has deleted the client.
+            drop(Box::pin(self.with_registered_client(call, &permit, connector, &user)).await);
+
+            // If this is lost, the user's next login or import replaces the connection.
+            let command = Command::DropFailedLogin(DropFailedLogin {
+                id: credential.provider,
+            });
+            drop(self.propose(&permit, command).await);
+        }
+        let is_pending = outcome?;
+
         let state = self.state();
         Ok(Written {
             result: (

@@ -4,6 +4,7 @@ pub(crate) mod connections;
 pub(crate) mod demand;
 mod disconnect;
 pub(crate) mod links;
+mod registration;
 pub(crate) mod tenants;
 
 use std::sync::Arc;

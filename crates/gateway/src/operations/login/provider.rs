@@ -15,9 +15,9 @@ use super::steps::{Link, Target, invalid, login_end};
 use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
-use crate::operations::commit::Effort;
+use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::Planned;
-use crate::operations::plan::change::{Change, Mode, PlainValue, Subject};
+use crate::operations::plan::change::{Change, Mode, PlainValue, SecretSource, Subject};
 use crate::operations::{Operations, Written};
 use crate::reason::Reason;
 
@@ -41,8 +41,13 @@ impl Operations {
         if let Some(grant) = change.credentials.get_mut(REFRESH_TOKEN) {
             grant.expires_at = login_end(days, self.replica.date());
         }
-        let effort = Effort::new(change.mode == Mode::Login, false);
-        self.change(call, subject, change, effort).await
+        let probe = if change.mode == Mode::Login {
+            Probe::First
+        } else {
+            Probe::Never
+        };
+        let verification = Verification::new(probe, Wait::ForEdits);
+        self.change(call, subject, change, verification).await
     }
 
     /// Creates a link. `encoded` is the request of `change`, which the login keeps until its end.
@@ -116,7 +121,7 @@ impl Operations {
         let refresh = login.login_refresh()?;
         pending.check_client(Some(&refresh.plan.config))?;
         let code = PlainValue {
-            secret: Secret::from(pending.code.as_str()),
+            secret: SecretSource::Given(Secret::from(pending.code.as_str())),
             expires_at: pending.ends_at(self.replica.date()),
         };
         change.credentials.insert(REFRESH_TOKEN.to_owned(), code);
@@ -128,8 +133,13 @@ impl Operations {
             login.provider.version
         });
         change.config.extend(pending.deferred.values.known.clone());
-        let written =
-            Box::pin(self.change(call, &subject, change, Effort::new(false, false))).await?;
+        let written = Box::pin(self.change(
+            call,
+            &subject,
+            change,
+            Verification::new(Probe::Never, Wait::Never),
+        ))
+        .await?;
         let is_pending = self.await_login(&refresh.id, written.position).await;
         if is_pending.is_err() && login.is_new {
             // As after a local login, no provider stays, unless somebody has begun to use it.

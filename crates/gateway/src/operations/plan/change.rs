@@ -31,7 +31,7 @@ impl Subject {
     }
 }
 
-/// How a request relates to what is stored.
+/// The kind of request. Only [`normalize`](super::normalize) interprets it.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Mode {
     /// The name has to be free.
@@ -41,7 +41,7 @@ pub(crate) enum Mode {
     Update,
     /// As `Update`, but a refresh that is complete replaces the stored one.
     Configure,
-    /// What the request leaves out is deleted, except for what a login has brought. An empty secret is the stored one.
+    /// What the request leaves out is deleted, except for what a login has brought.
     Declare,
     /// As `Login`, before the user has logged in. It is checked, and yields no command.
     BeginLogin,
@@ -97,6 +97,8 @@ pub(crate) struct ConnectorChange {
     /// 0 for the default.
     pub(crate) keep_alive_ms: Option<u64>,
     pub(crate) resume: bool,
+    /// The issuer has just registered the client of this change.
+    pub(crate) is_registration: bool,
     pub(crate) app_name: Option<String>,
     /// The checked tenant of the user whose login is planned.
     pub(crate) tenant: BTreeMap<String, String>,
@@ -105,20 +107,50 @@ pub(crate) struct ConnectorChange {
 /// A value that an operator gives: a static credential or material.
 #[derive(Clone)]
 pub(crate) struct PlainValue {
-    pub(crate) secret: Secret,
+    pub(crate) secret: SecretSource,
     pub(crate) expires_at: Option<UnixMs>,
 }
 
+/// Where the secret of a [`PlainValue`] comes from.
+#[derive(Clone)]
+pub(crate) enum SecretSource {
+    Given(Secret),
+    /// A declaration names the secret without having it, so the stored one stays.
+    Stored,
+}
+
 impl PlainValue {
-    /// The value; requests contain only text.
+    pub(super) fn is_kept(&self) -> bool {
+        matches!(self.secret, SecretSource::Stored)
+    }
+
+    /// The given text; empty if the stored secret stays.
     pub(crate) fn text(&self) -> &str {
-        self.secret.expose_str().unwrap_or_default()
+        match &self.secret {
+            SecretSource::Given(secret) => secret.expose_str().unwrap_or_default(),
+            SecretSource::Stored => "",
+        }
     }
 }
 
 impl Change {
-    pub(crate) fn is_login(&self) -> bool {
-        matches!(self.mode, Mode::BeginLogin | Mode::Login)
+    /// Turns a decoded request into a declaration. On the wire, an empty secret stands for the stored one.
+    pub(crate) fn into_declaration(mut self) -> Self {
+        for value in self.credentials.values_mut() {
+            if value.text().is_empty() {
+                value.secret = SecretSource::Stored;
+            }
+        }
+        for refresh in &mut self.refreshes {
+            let empty = refresh
+                .secrets
+                .extract_if(.., |_, secret| secret.is_empty());
+            refresh.kept.extend(empty.map(|(name, _)| name));
+        }
+        Self {
+            mode: Mode::Declare,
+            ..self
+        }
     }
 
     /// The names in `config` and `credentials`.

@@ -21,20 +21,28 @@ use crate::validate::{RequestValidator, entry};
 /// The material with which an identity provider issues the assertion of a mint.
 const ID_JAG: &str = "idp_token_url";
 
+/// Whether a refresh has to come with its refresh token, or may wait for a login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RefreshToken {
+    Required,
+    Optional,
+}
+
 impl Planner<'_> {
-    /// Checks a refresh configuration. One that `waits` for a login needs no refresh token.
+    /// Checks a refresh configuration.
     pub(super) fn check_refresh(
         &self,
         validator: &mut RequestValidator,
         provider: &Provider,
         request: RefreshRequest,
-        waits: bool,
+        token: RefreshToken,
     ) -> Option<Plan> {
         let profile = self.profile;
         let key = request.key.clone();
         if key.is_none() && !validator.has("credential_key") {
             validator.problem("credential_key", "must not be empty");
         }
+
         let usual = || profile?.strategies(key.as_ref()).first().copied();
         let keyless = || {
             Some(
@@ -48,24 +56,85 @@ impl Planner<'_> {
         if strategy.is_none() && !validator.has("strategy") {
             validator.problem("strategy", "must not be empty");
         }
+
         let alone = strategy.filter(|s| RefreshRequest::needs_no_profile(*s));
         let spec = match alone {
             Some(_) => None,
             None => refresh_spec(validator, provider, profile, key.as_ref(), strategy),
         };
-        let declared = spec.map_or(&[][..], |(_, spec)| &spec.material);
-        let rename = |name: String| declared_name(spec.map(|(_, spec)| spec), &name).to_owned();
+
+        let request =
+            self.sort_by_secrecy(validator, spec.map(|(_, spec)| spec), strategy, request);
+        let tenancy = self.tenancy(provider, &request.material);
+        let mut plan = match (alone, spec) {
+            (Some(strategy), _) => request.without_profile(strategy),
+            (None, Some((profile, spec))) => {
+                profile.plan(spec, &tenancy.completed(&provider.config), request)
+            }
+            (None, None) => return None,
+        };
+
+        key_material::waive_secret(&mut plan);
+        let refused = self.assign_subject(provider, &mut plan.config);
+        plan.errors
+            .extend(refused.map(|problem| FieldError::new(IDENTITY, problem)));
+        if !self.state.has(Feature::LastingRevocations) {
+            plan.config.drop_revocation_rules();
+        }
+
+        // A profile cannot demand scopes of a credential that has minted without any.
+        let known = self
+            .credentials()
+            .filter(|c| Some(&c.id.key) == key.as_ref());
+        if known
+            .flat_map(|c| &c.refresh)
+            .any(|r| r.last_mint_at.is_some() && r.config.scopes.is_empty())
+        {
+            plan.errors.retain(|error| error.field != "scopes");
+        }
+
+        // Profiles of other products can have material that the strategy does not take.
+        let declared = spec.iter().flat_map(|(_, spec)| &spec.material);
+        plan.placed.extend(declared.map(|m| m.name.clone()));
+        let (policy, strategy) = (&self.ports.policy, plan.config.strategy);
+        plan.secrets
+            .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
+
+        // Only built-in profiles and those of the platform can allow endpoints.
+        if !self.found.is_some_and(CatalogEntry::is_platform_wide) {
+            plan.config.fixed_urls.clear();
+        }
+
+        let workspace = (!self.permissions.spans_workspaces).then_some(&provider.workspace);
+        let mut plan = self.check_plan(validator, workspace, plan, token);
+        tenancy.leave_open(&mut plan.config);
+        Some(plan)
+    }
+
+    /// Gives all material its declared name, and moves secrets out of the public material.
+    fn sort_by_secrecy(
+        &self,
+        validator: &mut RequestValidator,
+        spec: Option<&RefreshSpec>,
+        strategy: Option<Strategy>,
+        request: RefreshRequest,
+    ) -> RefreshRequest {
+        let declared = spec.map_or(&[][..], |spec| &spec.material);
+        let rename = |name: String| declared_name(spec, &name).to_owned();
         let is_secret = |name: &str| {
             declared.iter().any(|m| m.secret && m.name == name)
                 || strategy.is_some_and(|s| self.ports.policy.is_secret(s, name))
         };
-        let (mut public, mut secrets) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut secrets = BTreeMap::new();
         for (name, secret) in request.secrets {
             let name = rename(name);
             let text = material_text(&name, secret.expose_str().unwrap_or_default());
             let field = entry("secret_material", &name);
             secrets.insert(name, validator.secret(field, text.to_string()));
         }
+
+        let mut public = BTreeMap::new();
         for (name, value) in request.material {
             let name = rename(name);
             let field = entry("material", &name);
@@ -79,6 +148,7 @@ impl Planner<'_> {
                 Err(problem) => validator.problem(field, problem),
             }
         }
+
         let level = self.state.meta.feature_level;
         if !self.state.has(Feature::MaterialForms)
             && (public.contains_key(ID_JAG) || secrets.contains_key(ID_JAG))
@@ -87,51 +157,12 @@ impl Planner<'_> {
             validator.problem(entry("material", ID_JAG), problem);
         }
         key_material::complete(level, declared, &mut public, &mut secrets);
-        let request = RefreshRequest {
+
+        RefreshRequest {
             material: public,
             secrets,
             ..request
-        };
-        let tenancy = self.tenancy(provider, &request.material);
-        let mut plan = match (alone, spec) {
-            (Some(strategy), _) => request.without_profile(strategy),
-            (None, Some((profile, spec))) => {
-                profile.plan(spec, &tenancy.completed(&provider.config), request)
-            }
-            (None, None) => return None,
-        };
-        key_material::waive_secret(&mut plan);
-        let refused = self.assign_subject(provider, &mut plan.config);
-        plan.errors
-            .extend(refused.map(|problem| FieldError::new(IDENTITY, problem)));
-        if !self.state.has(Feature::LastingRevocations) {
-            plan.config.drop_revocation_rules();
         }
-        // A profile cannot demand scopes of a credential that has minted without any.
-        let known = self
-            .credentials()
-            .filter(|c| Some(&c.id.key) == key.as_ref());
-        if known
-            .flat_map(|c| &c.refresh)
-            .any(|r| r.last_mint_at.is_some() && r.config.scopes.is_empty())
-        {
-            plan.errors.retain(|error| error.field != "scopes");
-        }
-        // Profiles of other products can have material that the strategy does not take.
-        plan.placed.extend(declared.iter().map(|m| m.name.clone()));
-        let (policy, strategy) = (&self.ports.policy, plan.config.strategy);
-        plan.secrets
-            .retain(|name, _| !plan.placed.contains(name) || policy.takes(strategy, name));
-        // Only built-in profiles and those of the platform can allow endpoints.
-        if !self.found.is_some_and(CatalogEntry::is_platform_wide) {
-            plan.config.fixed_urls.clear();
-        }
-        let waits =
-            waits && strategy.consumes_material() && !plan.secrets.contains_key(REFRESH_TOKEN);
-        let workspace = (!self.edits_all).then_some(&provider.workspace);
-        let mut plan = self.check_plan(validator, workspace, plan, waits);
-        tenancy.leave_open(&mut plan.config);
-        Some(plan)
     }
 
     /// Adds the checks of the strategy. Each field is reported once.
@@ -140,7 +171,7 @@ impl Planner<'_> {
         validator: &mut RequestValidator,
         workspace: Option<&Workspace>,
         mut plan: Plan,
-        waits: bool,
+        token: RefreshToken,
     ) -> Plan {
         let policy = &self.ports.policy;
         let strategy = plan.config.strategy;
@@ -151,8 +182,13 @@ impl Planner<'_> {
         if !self.state.has(Feature::MaterialForms) {
             plan.errors.extend(newer_material(&plan));
         }
+
+        let waits = token == RefreshToken::Optional
+            && strategy.consumes_material()
+            && !plan.secrets.contains_key(REFRESH_TOKEN);
         let is_waived = |error: &FieldError| waits && error.field == REFRESH_TOKEN;
         plan.errors.retain(|error| !is_waived(error));
+
         let reported: BTreeSet<String> = plan.errors.iter().map(|e| e.field.clone()).collect();
         // Missing material also leaves the URL empty that it would fill.
         let has_no_url = !reported.is_empty() && plan.config.token_url.is_empty();
@@ -161,6 +197,7 @@ impl Planner<'_> {
                 || (field == "token_url" && has_no_url)
                 || (field == "client_auth" && reported.contains("client_secret"))
         };
+
         let more = policy.check(workspace, &plan.config, &plan.secrets);
         let more = more
             .into_iter()

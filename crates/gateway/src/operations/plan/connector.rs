@@ -4,17 +4,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::command::{
-    AmendRefresh, ApplyPlan, Command, CreateConnector, CreateProvider, UpdateConnector,
+    AmendConnector, AmendRefresh, ApplyPlan, Command, CreateConnector, CreateProvider, Rollout,
+    UpdateConnector,
 };
-use evermint_core::connector::Connector;
+use evermint_core::credential::{Credential, Refresh};
 use evermint_core::profile::tenant::Tenancy;
 use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
 use super::grant::{has_refresh_token, is_accepted};
+use super::normalize::{Removals, Unchanged};
 use super::refresh::PlannedRefresh;
-use super::{Planned, Planner};
+use super::{Planned, Planner, TESTERS_MAX};
 use crate::error::{self, Error};
 
 const DAY_MS: u64 = 86_400_000;
@@ -29,13 +31,15 @@ impl Planner<'_> {
         provider: &Provider,
         material: &BTreeMap<String, String>,
     ) -> Tenancy<'_> {
+        if self.change.connector.is_none() || !self.state.has(Feature::ConnectionDetails) {
+            return Tenancy::default();
+        }
+
         let key = provider
             .credentials
             .first()
             .or_else(|| self.change.refreshes.first()?.key.as_ref());
-        let profile = self.profile.filter(|_| {
-            self.change.connector.is_some() && self.state.has(Feature::ConnectionDetails)
-        });
+        let profile = self.profile;
         let spec =
             profile.and_then(|profile| profile.refresh_spec(key, Strategy::OAuth2RefreshToken));
         profile
@@ -67,35 +71,31 @@ impl Planner<'_> {
             refreshes,
             ..
         }: &mut Planned,
+        removals: &Removals<'_>,
     ) {
         let Some(change) = &self.change.connector else {
             return;
         };
-        let connector = provider.connector.get_or_insert_with(|| {
-            Box::new(Connector {
-                return_to: Vec::new(),
-                connect_url: String::new(),
-                app_name: String::new(),
-                keep_alive_ms: 0,
-            })
-        });
+        let connector = provider.connector.get_or_insert_default();
+
         let addresses = &mut connector.return_to;
-        addresses.retain(|to| {
-            change.add_return_to.contains(to)
-                || !(self.declares() || change.remove_return_to.contains(to))
-        });
+        addresses
+            .retain(|to| change.add_return_to.contains(to) || !removals.return_to.contains(&to));
         let added = change
             .add_return_to
             .iter()
             .filter(|to| !addresses.contains(to));
         let added = Vec::from_iter(added.cloned());
         addresses.extend(added);
+
         if let Some(url) = &change.connect_url {
             connector.connect_url.clone_from(url);
         }
         if let Some(name) = &change.app_name {
             connector.app_name.clone_from(name);
         }
+
+        // A keep-alive of 0 asks for the default, which depends on the issuer.
         let spec = refreshes.first().and_then(|new| {
             self.profile?
                 .refresh_spec(Some(&new.id.key), new.plan.config.strategy)
@@ -120,102 +120,187 @@ impl Planner<'_> {
             refreshes,
             command,
             changes,
+            repeats,
             ..
         } = planned;
+        let (Some(change), Some(connector)) =
+            (&self.change.connector, provider.connector.as_deref())
+        else {
+            return Err(error::internal("a connector has the settings of one"));
+        };
+
+        let mut new_client = None;
         if let Some(new) = refreshes.first() {
-            let old = self
-                .state
-                .credentials
-                .get(&new.id)
-                .and_then(|c| c.refresh.as_ref());
-            let old = old.ok_or_else(|| {
-                error::invalid_field("credential_key", "cannot be changed; use another name")
-            })?;
-            let has_new_client = !self.compare(old, new, changes).is_empty()
-                || old.config.following(&new.plan.config).material != old.config.material;
-            if has_new_client && !self.change.skip_check && self.state.has(Feature::Plans) {
-                self.test_with_a_user(stored, new, command)?;
+            let template = self.state.credentials.get(&new.id);
+            let Some((template, old)) = template.and_then(|t| Some((t, t.refresh.as_ref()?)))
+            else {
+                return Err(error::invalid_field(
+                    "credential_key",
+                    "cannot be changed; use another name",
+                ));
+            };
+
+            let changed = self.compare(old, new, changes);
+            let is_same = old.config.has_client_of(&new.plan.config)
+                && old.config.following(&new.plan.config).material == old.config.material;
+            if !changed.is_empty() || !is_same {
+                new_client = Some((template, new, changed));
             }
         }
-        let connector = provider
-            .connector
-            .as_deref()
-            .filter(|_| !(self.declares() && changes.fields.is_empty()));
-        if let Some(connector) = connector {
+        if self.intent.unchanged == Unchanged::Skipped && changes.fields.is_empty() {
+            return Ok(());
+        }
+
+        let update = UpdateConnector {
+            id: stored.id,
+            expected_version: stored.version,
+            config: provider.config.clone(),
+            connector: connector.clone(),
+            template: refreshes
+                .first()
+                .map(|new| self.new_refresh(new))
+                .transpose()?,
+            resume: change.resume,
+        };
+        let Some((template, new, changed)) = new_client else {
             command
                 .edits
-                .push(Command::UpdateConnector(Box::new(UpdateConnector {
-                    id: stored.id,
-                    expected_version: stored.version,
-                    config: provider.config.clone(),
-                    connector: connector.clone(),
-                    template: refreshes
-                        .first()
-                        .map(|new| self.new_refresh(new))
-                        .transpose()?,
-                    resume: self.change.connector.iter().any(|change| change.resume),
+                .push(Command::UpdateConnector(Box::new(update)));
+            return Ok(());
+        };
+
+        let testers = self.testers(stored)?;
+        if !self.state.has(Feature::PendingAmendments) {
+            command
+                .edits
+                .push(Command::UpdateConnector(Box::new(update)));
+            return self.test_in_place(&testers, new, command);
+        }
+
+        let rollout = if change.is_registration {
+            Rollout::Registered
+        } else if testers.is_empty() {
+            Rollout::Untested
+        } else {
+            Rollout::TestedBy(
+                testers
+                    .iter()
+                    .map(|(tester, _)| tester.id.provider)
+                    .collect(),
+            )
+        };
+        if matches!(rollout, Rollout::TestedBy(_)) {
+            command.awaits.push(template.id.clone());
+            if self.is_being_tested(template, &update) {
+                *repeats = self.repeated_amendment(template, new)?;
+            }
+        }
+        if repeats.is_none() {
+            command
+                .refreshes
+                .push(Command::AmendConnector(Box::new(AmendConnector {
+                    update,
+                    changed,
+                    rollout,
                 })));
         }
         Ok(())
     }
 
-    /// Gives the new client to the connection that is most likely to work. Without any, nobody can be cut off.
-    fn test_with_a_user(
-        &self,
-        connector: &Provider,
-        new: &PlannedRefresh,
-        command: &mut ApplyPlan,
-    ) -> Result<(), Error> {
-        let all =
+    /// Whether the newest pending amendment has the settings of `update`, and still has a user to test it.
+    fn is_being_tested(&self, template: &Credential, update: &UpdateConnector) -> bool {
+        let settings = template
+            .amendments()
+            .last()
+            .and_then(|amendment| amendment.settings.as_ref());
+        settings.is_some_and(|(config, connector)| {
+            (config, connector) == (&update.config, &update.connector)
+        }) && !update.resume
+            && self.state.tester_of(&template.id).is_some()
+    }
+
+    /// The connections that are most likely to mint, best first. Without any, a wrong secret cuts nobody off.
+    fn testers(&self, connector: &Provider) -> Result<Vec<(&Credential, &Refresh)>, Error> {
+        if self.change.skip_check || !self.state.has(Feature::Plans) {
+            return Ok(Vec::new());
+        }
+
+        let mut candidates = Vec::from_iter(
             self.state
                 .connections_of(connector.id, "")
                 .filter_map(|user| {
-                    let credential = self
-                        .state
-                        .sole_credential(user)
-                        .filter(|c| c.doubt().is_none())?;
-                    Some((
-                        credential,
-                        credential.refresh.as_ref().filter(|r| {
-                            is_accepted(r) && !r.is_logging_in() && r.trial().is_none()
-                        })?,
-                    ))
-                });
-        let mut all = Vec::from_iter(all);
-        // A test that is still running is replaced.
-        all.sort_by_key(|(credential, refresh)| {
+                    let credential = &**self.state.sole_credential(user)?;
+                    let refresh = credential.refresh.as_ref()?;
+                    let is_fit = is_accepted(refresh)
+                        && !refresh.is_logging_in()
+                        && !self.state.has_former_client(credential);
+                    is_fit.then_some((credential, refresh))
+                }),
+        );
+        candidates.sort_by_key(|(credential, refresh)| {
+            // A test that is still running in place is replaced.
+            let is_testing = credential.waiting().is_some();
             (
-                credential.waiting().is_some(),
+                is_ready(credential, refresh),
+                is_testing,
                 refresh.failures == 0,
                 refresh.last_mint_at,
             )
         });
-        for (credential, refresh) in all.into_iter().rev() {
+
+        let mut testers = Vec::new();
+        while testers.len() < TESTERS_MAX
+            && let Some((credential, refresh)) = candidates.pop()
+        {
             if has_refresh_token(&self.sealer.open_material(credential)?) {
-                let earlier = refresh
-                    .material
-                    .keys()
-                    .filter(|name| self.ports.policy.takes(refresh.config.strategy, name));
-                command
-                    .refreshes
-                    .push(Command::AmendRefresh(Box::new(AmendRefresh {
-                        credential: credential.id.clone(),
-                        based_on: refresh.revision(),
-                        config: refresh.config.following(&new.plan.config),
-                        material: self
-                            .sealer
-                            .seal_material(&credential.id, &new.plan.secrets)?,
-                        removed: earlier.cloned().collect::<BTreeSet<_>>(),
-                        expires_at: None,
-                        retries: false,
-                    })));
-                command.awaits.push(credential.id.clone());
-                command.tested.push(credential.id.clone());
-                break;
+                testers.push((credential, refresh));
             }
         }
+        Ok(testers)
+    }
+
+    /// Copies the new client into one connection, which is how a cluster below feature level 5 tests it.
+    fn test_in_place(
+        &self,
+        testers: &[(&Credential, &Refresh)],
+        new: &PlannedRefresh,
+        command: &mut ApplyPlan,
+    ) -> Result<(), Error> {
+        let Some((credential, refresh)) = testers
+            .iter()
+            .find(|(credential, refresh)| is_ready(credential, refresh))
+        else {
+            return Ok(());
+        };
+
+        let earlier = refresh
+            .material
+            .keys()
+            .filter(|name| self.ports.policy.takes(refresh.config.strategy, name));
+        let amend = AmendRefresh {
+            credential: credential.id.clone(),
+            based_on: refresh.revision(),
+            config: refresh.config.following(&new.plan.config),
+            material: self
+                .sealer
+                .seal_material(&credential.id, &new.plan.secrets)?,
+            removed: earlier.cloned().collect::<BTreeSet<_>>(),
+            expires_at: None,
+            retries: false,
+        };
+
+        command
+            .refreshes
+            .push(Command::AmendRefresh(Box::new(amend)));
+        command.awaits.push(credential.id.clone());
+        command.tested.push(credential.id.clone());
         Ok(())
     }
+}
+
+/// Whether a connection can mint right now.
+fn is_ready(credential: &Credential, refresh: &Refresh) -> bool {
+    credential.doubt().is_none() && refresh.trial().is_none() && !refresh.is_restored()
 }
 
 /// The command that creates a provider or a connector.

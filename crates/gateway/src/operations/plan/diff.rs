@@ -6,6 +6,8 @@ use evermint_proto::v1;
 use serde::Serialize;
 use serde_json::Value;
 
+use super::widening::widens;
+
 /// Stands for the value of a secret.
 const SECRET: &str = "(secret)";
 
@@ -61,48 +63,6 @@ impl Changes {
     }
 }
 
-/// Whether a change may let somebody do more than before, or sends tokens, users or events to another place.
-fn widens(field: &str, from: &str, to: &str) -> bool {
-    let has_more = |of: &str, than: &str| {
-        of.split(", ")
-            .any(|item| !item.is_empty() && than.split(", ").all(|old| old != item))
-    };
-    let rank = |access| {
-        ["read-only", "read-write"]
-            .iter()
-            .position(|own| *own == access)
-            .unwrap_or(2)
-    };
-    let end = |text: &str| text.parse().unwrap_or(u64::MAX);
-    let is_lifted = !from.is_empty() && (to.is_empty() || has_more(to, from));
-    let parts: Vec<_> = field.split('.').collect();
-    match parts[..] {
-        ["labels", ..] | ["url"] | ["connect_url"] | ["endpoints", .., "host"] => !to.is_empty(),
-        ["config", "authorization_scopes"] | [.., "scopes"] => to.is_empty() || has_more(to, from),
-        ["config", ..] => to.contains("://"),
-        _ if parts.contains(&"narrow") => !from.is_empty(),
-        ["providers" | "credentials" | "return_to"] | ["endpoints", .., "port" | "ports"] => {
-            has_more(to, from)
-        }
-        ["networks" | "events" | "narrowings"] | ["endpoints", .., "path"] => {
-            is_lifted || (field == "narrowings" && has_more(from, to))
-        }
-        [.., "rules"] => to.is_empty() || has_more(to, from),
-        [.., "deny_rules"] => has_more(from, to),
-        [.., "access"] => rank(to) > rank(from),
-        [.., "expires_at_ms"] => end(to) > end(from),
-        ["expires_at"] => !from.is_empty() && (to.is_empty() || to > from),
-        ["limit_models"] => to != "true",
-        [
-            "endpoints",
-            ..,
-            "enforcement" | "protocol" | "allow_encoded_slash",
-        ]
-        | [.., "token_url" | "base_url"] => !to.is_empty(),
-        _ => false,
-    }
-}
-
 fn fields(field: &str, value: &impl Serialize) -> BTreeMap<String, String> {
     let mut fields = BTreeMap::new();
     let value = serde_json::to_value(value).expect("settings are plain data");
@@ -149,30 +109,4 @@ pub(crate) fn difference(
     names
         .map(|name| (name.clone(), to.get(name).cloned()))
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_change_widens_access_in_one_direction() {
-        for (field, narrow, wide) in [
-            ("providers", "a", "a, b"),
-            ("networks", "10.0.0.0/8", ""),
-            ("restrictions.a.access", "read-only", "read-write"),
-            ("endpoints.a.example.access", "read-only", ""),
-            ("restrictions.a.rules", "GET /a", "GET /a, POST /b"),
-            ("restrictions.a.deny_rules", "* /a, * /b", "* /a"),
-            ("restrictions.a.narrow.scope", "read", ""),
-            ("refresh.T.scopes", "read", "read, write"),
-            ("expires_at_ms", "9", "10"),
-            ("limit_models", "true", "false"),
-        ] {
-            assert!(
-                widens(field, narrow, wide) && !widens(field, wide, narrow),
-                "{field}"
-            );
-        }
-    }
 }

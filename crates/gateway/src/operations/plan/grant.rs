@@ -12,7 +12,7 @@ use evermint_core::command::{
 };
 use evermint_core::connector::login::CODE;
 use evermint_core::credential::{Credential, Refresh, RefreshConfig, Verdict};
-use evermint_core::id::{CredentialId, Workspace};
+use evermint_core::id::{CredentialId, Position, Workspace};
 use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
@@ -22,8 +22,8 @@ use evermint_core::version::Feature;
 use evermint_seal::refresh_token::{self, USER_FILE};
 
 use super::Planner;
-use super::change::Mode;
 use super::diff::Changes;
+use super::normalize::{Omitted, Unchanged};
 use super::refresh::PlannedRefresh;
 use crate::error::{self, Error};
 use crate::operations::secrets::Secrets;
@@ -73,12 +73,15 @@ impl Planner<'_> {
         if new.lacks_login() && provider.is_plain() {
             command.without_login.push(new.id.clone());
         }
-        let (workspace, config) = (&provider.workspace, &new.plan.config);
+
+        let workspace = &provider.workspace;
+        let config = &new.plan.config;
         let Some(token) = new.refresh_token().filter(|token| {
             has_refresh_token(&new.plan.secrets) && !token.expose().starts_with(CODE.as_bytes())
         }) else {
             return Ok(None);
         };
+
         let prints = self
             .sealer
             .fingerprints(self.state, workspace, config, &token)?;
@@ -89,30 +92,30 @@ impl Planner<'_> {
         Ok(Some(prints[0]))
     }
 
-    /// Adds the command for one refresh of a stored provider, after all its edits.
+    /// Adds the command for one refresh of a stored provider, after all its edits. If the same change is being tested
+    /// already, returns its position instead.
     pub(super) fn store_refresh(
         &self,
         provider: &Provider,
         new: &mut PlannedRefresh,
         command: &mut ApplyPlan,
         changes: &mut Changes,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<Position>, Error> {
         let known = self.state.credentials.get(&new.id);
         let Some((credential, old)) = known.and_then(|c| Some((c, c.refresh.as_ref()?))) else {
             changes.add(format!("refresh.{}", new.id.key), "", "(minted)");
-            return self.replace(provider, None, new, command);
+            self.replace(provider, None, new, command)?;
+            return Ok(None);
         };
-        command.awaits.push(new.id.clone());
-        if let Some(trial) = old
-            .trial()
-            .filter(|trial| *trial.refresh.config == new.plan.config)
+
+        if let Some(trial) = old.trial()
+            && self.is_stored_in(&credential.with_trial(trial), new)?
         {
-            let tried = self.sealer.open_material(&credential.with_trial(trial))?;
-            if differing(&tried, &new.plan.secrets).is_empty() {
-                new.token = Token::Kept;
-                return Ok(());
-            }
+            new.token = Token::Kept;
+            command.awaits.push(new.id.clone());
+            return Ok(credential.pending_change());
         }
+
         new.token = self.token_of(credential, old, new)?;
         if new.is_moved && new.token == Token::Spent {
             return Err(moved(REFRESH_TOKEN));
@@ -121,48 +124,106 @@ impl Planner<'_> {
         if keeps_grant {
             keep_grant(old, new);
         }
-        let before = changes.fields.len();
+
+        let earlier_fields = changes.fields.len();
         let secrets = self.compare(old, new, changes);
-        if self.declares() && changes.fields.len() == before {
-            new.token = Token::Kept;
-            return Ok(());
-        }
         let config = &new.plan.config;
         let is_same_request = secrets.is_empty() && old.config.with_timing_of(config) == *config;
-        if !is_same_request && self.is_tested(credential, old, new, !command.edits.is_empty()) {
+
+        // Edits must not wait for somebody else's amendment, which may be rejected.
+        if !is_same_request || old.pending().is_none() {
+            command.awaits.push(new.id.clone());
+        }
+        if let Some(asked) = self.repeated_amendment(credential, new)? {
+            return Ok(Some(asked));
+        }
+        if old.pending().is_some() {
+            let fate = if is_same_request {
+                "is still pending, and applies if it mints"
+            } else {
+                "is pending, and this change replaces it"
+            };
+            changes
+                .warnings
+                .push(format!("an earlier change of {} {fate}", new.id.key));
+        }
+
+        if self.intent.unchanged == Unchanged::Skipped && changes.fields.len() == earlier_fields {
+            new.token = Token::Kept;
+            return Ok(None);
+        }
+        if !is_same_request && self.is_tested(credential, old, new, command) {
             command.tested.push(new.id.clone());
         }
+
         // A complete configuration starts anew, whatever it changes.
-        let is_complete = self.change.mode == Mode::Configure
+        let is_complete = self.intent.omitted == Omitted::KeptIfNeeded
             && new.kept.is_empty()
             && !new.plan.secrets.is_empty();
         let is_timing = is_same_request
             && *old.config != *config
             && !is_complete
             && self.state.has(Feature::GrantTrials);
-        if !keeps_grant && !is_timing {
-            return self.replace(provider, Some(old), new, command);
+        if keeps_grant || is_timing {
+            command.refreshes.push(self.amend(old, new, secrets)?);
+        } else {
+            self.replace(provider, Some(old), new, command)?;
         }
-        // Only changed secrets are written: a mint can have replaced the others.
+        Ok(None)
+    }
+
+    /// The position of the newest pending amendment, if it has the planned configuration and secrets.
+    pub(super) fn repeated_amendment(
+        &self,
+        credential: &Credential,
+        new: &PlannedRefresh,
+    ) -> Result<Option<Position>, Error> {
+        let asked = credential
+            .amendments()
+            .last()
+            .map(|amendment| amendment.asked);
+        match asked.and_then(|asked| credential.amended(asked)) {
+            Some(amended) if self.is_stored_in(&amended, new)? => Ok(asked),
+            Some(_) | None => Ok(None),
+        }
+    }
+
+    fn is_stored_in(&self, credential: &Credential, new: &PlannedRefresh) -> Result<bool, Error> {
+        if credential
+            .refresh
+            .iter()
+            .any(|refresh| *refresh.config != new.plan.config)
+        {
+            return Ok(false);
+        }
+        Ok(differing(&self.sealer.open_material(credential)?, &new.plan.secrets).is_empty())
+    }
+
+    /// The command that keeps the grant. It writes only the `changed` secrets, because a mint can replace the others.
+    fn amend(
+        &self,
+        old: &Refresh,
+        new: &PlannedRefresh,
+        mut changed: BTreeSet<String>,
+    ) -> Result<Command, Error> {
         let mut material = new.plan.secrets.clone();
-        material.retain(|name, _| secrets.contains(name));
-        let is_known = matches!(new.token, Token::Stored | Token::Spent);
-        command
-            .refreshes
-            .push(Command::AmendRefresh(Box::new(AmendRefresh {
-                credential: new.id.clone(),
-                based_on: old.revision(),
-                config: config.clone(),
-                material: self.sealer.seal_material(&new.id, &material)?,
-                removed: secrets
-                    .into_iter()
-                    .filter(|name| !material.contains_key(name))
-                    .collect(),
-                // An expiry that comes with a known token is that of a value from before the first mint.
-                expires_at: new.plan.expires_at.filter(|_| !is_known).map(Into::into),
-                retries: new.token == Token::Stored,
-            })));
-        Ok(())
+        material.retain(|name, _| changed.contains(name));
+        changed.retain(|name| !material.contains_key(name));
+
+        let expires_at = match new.token {
+            // An expiry that comes with a known token is that of a value from before the first mint.
+            Token::Stored | Token::Spent => None,
+            Token::Kept | Token::New => new.plan.expires_at.map(Into::into),
+        };
+        Ok(Command::AmendRefresh(Box::new(AmendRefresh {
+            credential: new.id.clone(),
+            based_on: old.revision(),
+            config: new.plan.config.clone(),
+            material: self.sealer.seal_material(&new.id, &material)?,
+            removed: changed,
+            expires_at,
+            retries: new.token == Token::Stored,
+        })))
     }
 
     fn replace(
@@ -212,6 +273,7 @@ impl Planner<'_> {
             self.sealer
                 .fingerprints(self.state, &credential.workspace, &old.config, &given)
         };
+
         Ok(if new.kept.contains(source) {
             Token::Kept
         } else if !self.state.has(Feature::GrantTrials) {
@@ -232,8 +294,9 @@ impl Planner<'_> {
         credential: &Credential,
         old: &Refresh,
         new: &PlannedRefresh,
-        has_edits: bool,
+        command: &ApplyPlan,
     ) -> bool {
+        let has_edits = !command.edits.is_empty();
         let config = &new.plan.config;
         let mints =
             !(config.strategy.is_pushed() || old.config.strategy.is_pushed() || new.lacks_login())
@@ -253,7 +316,9 @@ impl Planner<'_> {
         new: &PlannedRefresh,
         changes: &mut Changes,
     ) -> BTreeSet<String> {
-        let (field, given) = (format!("refresh.{}", new.id.key), &new.plan.secrets);
+        let field = format!("refresh.{}", new.id.key);
+        let given = &new.plan.secrets;
+
         // Which endpoints a profile allows is not a setting.
         let settings = |config: &RefreshConfig| RefreshConfig {
             fixed_urls: BTreeSet::new(),
@@ -267,6 +332,7 @@ impl Planner<'_> {
             &old.config.strategy.as_str(),
             &new.plan.config.strategy.as_str(),
         );
+
         let mut names = differing(&new.stored, given);
         // Mints store material of their own.
         names.retain(|name| {
@@ -299,6 +365,7 @@ fn keep_grant(
         plan.config.material.clone_from(&old.config.material);
         plan.secrets.clone_from(stored);
     }
+
     let name = || REFRESH_TOKEN.to_owned();
     plan.secrets.remove(REFRESH_TOKEN);
     plan.secrets.extend(
@@ -326,10 +393,11 @@ fn differing(a: &Secrets, b: &Secrets) -> BTreeSet<String> {
 
 /// Whether the issuer has refused neither the client nor the grant.
 pub(super) fn is_accepted(refresh: &Refresh) -> bool {
-    !matches!(
-        refresh.health.verdict,
-        Verdict::Misconfigured | Verdict::NeedsReauthorization
-    )
+    refresh.is_restored()
+        || !matches!(
+            refresh.health.verdict,
+            Verdict::Misconfigured | Verdict::NeedsReauthorization
+        )
 }
 
 /// Whether only a login can bring the refresh of a credential back. A discovered server also has logins without a
@@ -368,6 +436,7 @@ pub(crate) fn known_elsewhere(
         };
         Some(format!("{kind} {}", provider.name))
     };
+
     let holder = match state.holder_of(prints, config, credential)? {
         Holder::Unused(holder) => named(holder).map(|name| format!("{name} has")),
         Holder::Spent(holder) => named(holder).map(|name| format!("{name} has used up")),

@@ -1,6 +1,6 @@
 //! Plans refreshes that have an identity in place of a key, and gives them their subject (guarantee G24).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use evermint_core::credential::{Credential, RefreshConfig};
 use evermint_core::identity::{AUDIENCE, IDENTITY, Identity, IdentitySubject, REPLACED};
@@ -11,6 +11,7 @@ use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
 use super::material::{Sorted, is_material};
+use super::normalize::Omitted;
 use super::refresh::declared_name;
 use super::{Planned, Planner};
 use crate::error::{self, Error};
@@ -45,10 +46,13 @@ impl Planner<'_> {
 
     /// Completes a request for an identity with its credential, which is the minted one if there is any.
     pub(super) fn ask_for_identity(&self, request: &mut Option<RefreshRequest>) {
-        let minted = self
-            .credentials()
-            .find_map(|c| Some((c, &c.refresh.as_ref()?.config)))
-            .filter(|_| !self.declares());
+        let minted = match self.intent.omitted {
+            Omitted::Removed => None,
+            Omitted::Kept | Omitted::KeptIfNeeded => self
+                .credentials()
+                .find_map(|c| Some((c, &c.refresh.as_ref()?.config))),
+        };
+
         let is_edited = minted.is_some_and(|(_, config)| {
             let mut names = self.change.config.keys().chain(&self.change.delete_config);
             config.identity().is_some()
@@ -78,6 +82,7 @@ impl Planner<'_> {
         let is_client = stored.strategy == Some(Strategy::OAuth2ClientCredentials);
         let is_proof =
             |name: &str| REPLACED.contains(&name) && (is_client || !name.starts_with("client_"));
+
         // A key can be for another strategy, as an access key of AWS is.
         let specs = || {
             self.profile
@@ -94,6 +99,7 @@ impl Planner<'_> {
         if new == old || (new.is_none() && of_key.is_none()) {
             return stored;
         }
+
         // For a host, these two name something else.
         let has_host = [old, new].contains(&Some(Identity::Host));
         let stays = |name: &str| {
@@ -101,9 +107,9 @@ impl Planner<'_> {
                 || OF_IDENTITY.contains(&name)
                 || (has_host && ["client_id", "audience"].contains(&name)))
         };
-        stored.material.retain(|name, _| stays(name));
-        stored.secrets.retain(|name, _| stays(name));
-        stored.material_ends.retain(|name, _| stays(name));
+        stored.retain_material(stays);
+
+        // The new proof may need another strategy, which takes none of the secrets.
         let of_identity = |new: Identity| {
             spec.filter(|spec| new.serves(spec))
                 .or_else(|| Some(self.profile?.minted_with(new, Some(&base.id.key), &[])?.1))
@@ -119,7 +125,7 @@ impl Planner<'_> {
         });
         RefreshRequest {
             strategy: Some(other.strategy),
-            secrets: BTreeMap::new(),
+            kept: BTreeSet::new(),
             material_ends: BTreeMap::new(),
             revoke_url: String::new(),
             replay: None,
@@ -148,6 +154,7 @@ impl Planner<'_> {
             .profile
             .filter(|_| self.change.connector.is_none())
             .ok_or_else(unfit)?;
+
         let given = Vec::from_iter(
             self.change
                 .given()
@@ -163,6 +170,7 @@ impl Planner<'_> {
             .filter(|spec| identity.serves(spec))
             .ok_or_else(unfit)?;
         request.key = request.key.take().or(credential.env_vars.first().cloned());
+
         for (given, value) in std::mem::take(settings) {
             let name = declared_name(Some(spec), &given);
             if !self.is_setting(&given)
@@ -213,6 +221,8 @@ impl Planner<'_> {
     ) -> Option<String> {
         let identity = Identity::of(&config.material)
             .filter(|_| !RefreshRequest::needs_no_profile(config.strategy))?;
+
+        // Trusts name the subject, so it outlasts a rename.
         let kept = self
             .credentials()
             .find_map(|c| c.refresh.as_ref()?.config.cluster_subject());
@@ -228,6 +238,7 @@ impl Planner<'_> {
                 provider: provider.name.clone(),
             });
         config.subject = Some(Box::new(subject.clone()));
+
         if !self.state.has(Feature::Identities) {
             return Some(
                 "needs this version of Evermint on all replicas; finish the upgrade".to_owned(),
@@ -241,7 +252,11 @@ impl Planner<'_> {
                 "cluster is not allowed in this workspace; {remedy}"
             ));
         }
-        let mut others = self.state.using(identity).take_while(|_| kept.is_none());
+        if kept.is_some() {
+            return None;
+        }
+
+        let mut others = self.state.using(identity);
         let (holder, _) =
             others.find(|(_, refresh)| refresh.config.cluster_subject() == Some(&subject))?;
         let name = &self.state.providers.get(&holder.id.provider)?.name;

@@ -11,8 +11,8 @@ use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::OAuth2RefreshToken;
 use evermint_core::version::Feature;
 
-use super::change::Mode;
 use super::grant::has_refresh_token;
+use super::normalize::LoginStep;
 use super::refresh::declared_name;
 use super::{Planned, Planner};
 use crate::error::{self, Error};
@@ -51,12 +51,12 @@ impl Planner<'_> {
         let profile = self
             .profile
             .ok_or_else(|| error::invalid_field("type", unknown))?;
-        let chosen = request
-            .strategy
-            .filter(|_| self.change.connector.is_none() && !self.change.is_hosted);
-        let strategy = *request
-            .strategy
-            .insert(chosen.unwrap_or(OAuth2RefreshToken));
+
+        // Connectors and hosted pages serve only logins of users.
+        if self.change.connector.is_some() || self.change.is_hosted {
+            request.strategy = None;
+        }
+        let strategy = *request.strategy.get_or_insert(OAuth2RefreshToken);
         let spec = profile.refresh_spec(request.key.as_ref(), strategy);
         if spec.is_none() {
             let problem = format!(
@@ -65,10 +65,13 @@ impl Planner<'_> {
             );
             return Err(error::invalid_field("type", &problem));
         }
+
         // Nobody should look for a client before learning that it cannot log in.
-        if let Some(spec) = spec.filter(|_| {
-            self.stored.is_none() && self.change.is_login() && strategy == OAuth2RefreshToken
-        }) {
+        if let Some(spec) = spec
+            && self.stored.is_none()
+            && self.intent.login.is_some()
+            && strategy == OAuth2RefreshToken
+        {
             self.page(
                 |name| self.change.config.get(name),
                 [
@@ -77,16 +80,15 @@ impl Planner<'_> {
                 ],
             )?;
         }
-        let mut given = self
-            .change
-            .given()
-            .chain(request.secrets.keys())
-            .chain(request.material.keys());
+
+        let mut given = self.change.given().chain(request.material_names());
         match given.find(|name| declared_name(spec, name) == REFRESH_TOKEN) {
-            Some(name) if self.change.mode != Mode::Login => Err(error::invalid_field(
-                &entry("credentials", name),
-                "would be replaced by the login; leave it out, or give it to `provider create` or `provider update`",
-            )),
+            Some(name) if self.intent.login != Some(LoginStep::Finish) => {
+                Err(error::invalid_field(
+                    &entry("credentials", name),
+                    "would be replaced by the login; leave it out, or give it to `provider create` or `provider update`",
+                ))
+            }
             Some(_) | None => Ok(()),
         }
     }
@@ -99,11 +101,16 @@ impl Planner<'_> {
     ) -> Result<&'p String, Error> {
         let flow = usize::from(self.change.is_on_device);
         let (name, place) = (PAGES[flow], ["", " on another device"][flow]);
-        Some(setting(name).unwrap_or(own[flow])).filter(|page| !page.is_empty()).ok_or_else(|| {
-            let option = name.replace('_', "-");
-            let problem = format!("is missing, and the profile has no endpoint for a login{place}: add --{option} URL");
-            error::invalid_field(&entry("config", name), &problem)
-        })
+        let page = setting(name).unwrap_or(own[flow]);
+        if !page.is_empty() {
+            return Ok(page);
+        }
+
+        let option = name.replace('_', "-");
+        let problem = format!(
+            "is missing, and the profile has no endpoint for a login{place}: add --{option} URL"
+        );
+        Err(error::invalid_field(&entry("config", name), &problem))
     }
 
     /// Finds the values that a login looks for, and adds what the issuer has answered to its code.
@@ -131,19 +138,22 @@ impl Planner<'_> {
                 .keys()
                 .any(|name| self.is_same_setting(name, &wanted.setting))
         });
-        for wanted in login.wanted.iter().filter(|_| found.is_platform_wide()) {
-            if let ValueSource::Api(url) = &wanted.source
+        for wanted in &login.wanted {
+            if found.is_platform_wide()
+                && let ValueSource::Api(url) = &wanted.source
                 && !profile.can_select_api_host(&wanted.setting)
             {
                 login.api_urls.push(url.clone());
             }
         }
+
         let known = self.state.credentials.get(&new.id);
         let needs_refresh_token =
             known.is_some_and(|c| c.has_working_grant()) && has_refresh_token(&new.stored);
         if let Some(deferred) = &self.change.deferred {
             deferred.add_to(&mut plan.config, &mut plan.secrets, needs_refresh_token);
         }
+
         let Some(finished) = &self.change.exchanged else {
             return Ok(());
         };
@@ -161,6 +171,7 @@ impl Planner<'_> {
                 "the issuer returned no refresh token; request one, usually with --scope offline_access, or upgrade all replicas",
             ));
         }
+
         for wanted in &login.wanted {
             let values = finished
                 .connection
@@ -199,14 +210,17 @@ impl Planner<'_> {
         let Some((stored, (credential, old))) = self.stored.zip(logins.next()) else {
             return Ok(());
         };
-        let (change, old_url) = (self.change, &old.config.token_url);
+
+        let change = self.change;
+        let old_url = &old.config.token_url;
         let new = refreshes
             .iter()
-            .find(|new| new.id == credential.id || change.is_login())
+            .find(|new| new.id == credential.id || self.intent.login.is_some())
             .map(|new| &new.plan.config);
         let url = new
             .or(old.trial().map(|trial| &*trial.refresh.config))
             .map_or(old_url, |new| &new.token_url);
+
         let own_page = self
             .profile
             .and_then(|p| Some(&p.spec_of(credential)?.authorization_endpoint));
@@ -220,6 +234,7 @@ impl Planner<'_> {
                 .chain([&old_url])
                 .any(|old| is_same_origin(old, url))
         };
+
         let has_moved = !is_old(url);
         if has_moved && new.is_some() {
             let stale = PAGES
@@ -228,13 +243,15 @@ impl Planner<'_> {
                 .filter(|name| !change.config.contains_key(**name));
             stale.for_each(|name| drop(provider.config.remove(*name)));
         }
+
         // A file names both in each run, so that says nothing.
         let names_both =
-            change.is_login() && change.refreshes.iter().any(|r| !r.token_url.is_empty());
-        for name in PAGES
-            .into_iter()
-            .filter(|_| !(names_both || (change.skip_check && stored.is_connector())))
-        {
+            self.intent.login.is_some() && change.refreshes.iter().any(|r| !r.token_url.is_empty());
+        if names_both || (change.skip_check && stored.is_connector()) {
+            return Ok(());
+        }
+
+        for name in PAGES {
             let Some(page) = change.config.get(name) else {
                 continue;
             };
@@ -275,7 +292,7 @@ impl Planner<'_> {
         let Some((new, spec)) = new.zip(spec) else {
             return Ok(());
         };
-        if provider.is_plain() && !self.change.is_login() {
+        if provider.is_plain() && self.intent.login.is_none() {
             let warning = || {
                 format!(
                     "{NO_LOGIN}: run `evermint provider login {}`",
@@ -285,6 +302,7 @@ impl Planner<'_> {
             changes.warnings.extend(new.lacks_login().then(warning));
             return Ok(());
         }
+
         let own = &new.plan.login;
         let own = [
             &own.authorization_endpoint,
@@ -298,6 +316,7 @@ impl Planner<'_> {
                 error::invalid_field(&entry("config", setting::PAGE), problem)
             })?;
         }
+
         login.lifetime_days = spec.login_lifetime_days;
         login.scopes = match provider.config.get(setting::SCOPES) {
             Some(own) => own.split_whitespace().map(str::to_owned).collect(),
@@ -309,6 +328,7 @@ impl Planner<'_> {
                 "are missing; this issuer requires at least one: add --scope SCOPE",
             ));
         }
+
         let material = &mut new.plan.config.material;
         material.remove(LOGIN_SCOPE);
         if !login.scopes.is_empty() && spec.material.iter().any(|m| m.name == LOGIN_SCOPE) {

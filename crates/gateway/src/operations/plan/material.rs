@@ -70,8 +70,7 @@ impl Sorted {
     fn take_material(&mut self, validator: &mut RequestValidator, profile: &Profile) {
         let request = self.refresh.clone().unwrap_or_default();
         let file = self.google_file(profile);
-        let known = request.material.keys().chain(request.secrets.keys());
-        let names = self.settings.keys().chain(known);
+        let names = self.settings.keys().chain(request.material_names());
         let strategy = file.or(request.strategy);
         // The refresh token may be stored, or come with a login.
         let token = strategy
@@ -100,7 +99,11 @@ impl Sorted {
                         self.set_project(profile, "project_id", project);
                     }
                     let field = ("credentials", name.as_str());
-                    material.put(validator, field, given.text(), given.expires_at);
+                    if given.is_kept() {
+                        material.keep(&name, given.expires_at);
+                    } else {
+                        material.put(validator, field, given.text(), given.expires_at);
+                    }
                 }
             }
             for name in material.names(self.settings.keys()) {
@@ -163,12 +166,13 @@ impl<'p> RequestMaterial<'p> {
         let is_other = request.strategy.is_some_and(|s| s != spec.strategy);
         Self {
             spec,
-            request: match is_other {
-                true => RefreshRequest {
+            request: if is_other {
+                RefreshRequest {
                     key: request.key,
                     ..Default::default()
-                },
-                false => request,
+                }
+            } else {
+                request
             },
             sources: BTreeMap::new(),
             files: Vec::new(),
@@ -196,6 +200,7 @@ impl<'p> RequestMaterial<'p> {
             self.sources.insert(NEXT_SECRET, name.to_owned());
             self.set_end(name, end);
             let secret = Secret::from(value);
+            self.request.kept.remove(name);
             self.request.secrets.insert(name.to_owned(), secret);
             return;
         }
@@ -211,6 +216,7 @@ impl<'p> RequestMaterial<'p> {
                 for held in fields.keys() {
                     self.request.material.remove(held);
                     self.request.secrets.remove(held);
+                    self.request.kept.remove(held);
                 }
             }
             self.set_end(&piece.name, end);
@@ -224,6 +230,21 @@ impl<'p> RequestMaterial<'p> {
         }
     }
 
+    /// Lets every item that has this name keep its stored value.
+    fn keep(&mut self, name: &str, end: Option<UnixMs>) {
+        let pieces = self
+            .spec
+            .material
+            .iter()
+            .filter(|piece| piece.is_called(name));
+        let next = (name == NEXT_SECRET).then_some(NEXT_SECRET);
+        for piece in pieces.map(|piece| piece.name.as_str()).chain(next) {
+            self.sources.insert(piece, name.to_owned());
+            self.set_end(piece, end);
+            self.request.kept.insert(piece.to_owned());
+        }
+    }
+
     fn set_end(&mut self, name: &str, end: Option<UnixMs>) {
         let ends = &mut self.request.material_ends;
         match end {
@@ -234,9 +255,11 @@ impl<'p> RequestMaterial<'p> {
 
     fn insert(&mut self, piece: &MaterialSpec, value: &str) {
         let name = piece.name.clone();
-        match piece.secret {
-            true => drop(self.request.secrets.insert(name, Secret::from(value))),
-            false => drop(self.request.material.insert(name, value.to_owned())),
+        self.request.kept.remove(&name);
+        if piece.secret {
+            self.request.secrets.insert(name, Secret::from(value));
+        } else {
+            self.request.material.insert(name, value.to_owned());
         }
     }
 
@@ -244,10 +267,12 @@ impl<'p> RequestMaterial<'p> {
     fn finish(mut self) -> RefreshRequest {
         let (spec, files) = (self.spec, std::mem::take(&mut self.files));
         for piece in &spec.material {
-            let is_given = self.request.material.contains_key(&piece.name)
-                || self.request.secrets.contains_key(&piece.name);
+            let is_given = self
+                .request
+                .material_names()
+                .any(|name| *name == piece.name);
             let held = files.iter().find_map(|json| find(json, &piece.name));
-            if let (false, Some(value)) = (is_given, held) {
+            if !is_given && let Some(value) = held {
                 self.insert(piece, value);
             }
         }

@@ -9,13 +9,16 @@ mod connector;
 pub(crate) mod diff;
 pub(crate) mod grant;
 mod identity;
+mod identity_checks;
 mod key_material;
 mod login;
 pub(crate) mod long_lived;
 mod material;
+mod normalize;
 pub(crate) mod refresh;
 mod settings;
 mod values;
+mod widening;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,6 +27,7 @@ use evermint_core::command::{
     ApplyPlan, Command, CreateProvider, Kind, Refusal, RenameProvider, SetLabels,
 };
 use evermint_core::credential::Credential;
+use evermint_core::id::Position;
 use evermint_core::labels::LABELS_MAX;
 use evermint_core::profile::Profile;
 use evermint_core::profile::catalog::CatalogEntry;
@@ -31,16 +35,30 @@ use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
 
-use self::change::{Change, Mode, Subject};
+use self::change::{Change, Subject};
 use self::diff::{Changes, difference};
 use self::login::PlannedLogin;
+use self::normalize::{Intent, LoginStep, Removals, Target, Unchanged};
 use self::refresh::PlannedRefresh;
+use self::refresh::StoredClient;
 use super::objects::missing;
 use super::secrets::Sealer;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
 use crate::ports::Ports;
 use crate::validate::RequestValidator;
+
+/// Most users whose connections test one change of a connector.
+pub(crate) const TESTERS_MAX: usize = 3;
+
+/// What the caller may do beyond maintaining the workspace.
+#[derive(Clone, Copy)]
+pub(crate) struct Permissions {
+    /// May change settings and labels.
+    pub(crate) is_editor: bool,
+    /// May use the commands and token files of all workspaces.
+    pub(crate) spans_workspaces: bool,
+}
 
 /// A change that has passed all checks.
 pub(crate) struct Planned {
@@ -58,6 +76,10 @@ pub(crate) struct Planned {
     pub(crate) command: ApplyPlan,
     /// The fields that differ, and the warnings.
     pub(crate) changes: Changes,
+    /// The position of an identical change that is still being tested.
+    pub(crate) repeats: Option<Position>,
+    /// Set after the commit if the change still waits for its test.
+    pub(crate) is_pending: bool,
 }
 
 impl Planned {
@@ -82,11 +104,11 @@ struct Planner<'a> {
     ports: &'a Ports,
     sealer: Sealer<'a>,
     change: &'a Change,
+    intent: Intent,
     stored: Option<&'a Provider>,
     found: Option<&'a CatalogEntry>,
     profile: Option<&'a Profile>,
-    /// Whether the caller may use the commands and token files of all workspaces.
-    edits_all: bool,
+    permissions: Permissions,
 }
 
 /// Plans a change. Of the `ports`, it uses the catalog, the policy and the keyring.
@@ -95,9 +117,12 @@ pub(crate) fn plan(
     ports: &Ports,
     subject: &Subject,
     change: &Change,
-    edits_all: bool,
+    permissions: Permissions,
 ) -> Result<Planned, Error> {
-    let (workspace, stored) = (&subject.workspace, find(state, subject, change)?);
+    let intent = Intent::of(change.mode);
+    let workspace = &subject.workspace;
+    let stored = find(state, subject, change, intent.target)?;
+
     let kind = change
         .kind
         .as_ref()
@@ -134,16 +159,18 @@ pub(crate) fn plan(
             return Err(error::invalid_field("type", problem));
         }
     };
+
     let found = ports.catalog.of(state, workspace, &provider.kind);
     let planner = Planner {
         state,
         ports,
         sealer: Sealer(&ports.keyring),
+        intent,
         change,
         stored,
         found: found.as_ref(),
         profile: found.as_ref().map(CatalogEntry::profile),
-        edits_all,
+        permissions,
     };
     planner.plan(provider)
 }
@@ -153,6 +180,7 @@ fn find<'s>(
     state: &'s State,
     subject: &Subject,
     change: &Change,
+    target: Target,
 ) -> Result<Option<&'s Provider>, Error> {
     let named = |name| state.provider_named(&subject.workspace, name);
     let is_connector = change.connector.is_some();
@@ -161,15 +189,16 @@ fn find<'s>(
     } else {
         Kind::Provider
     };
-    // A declaration names its former name also after it was renamed.
-    let is_renamed = change.mode == Mode::Declare && named(&subject.name).is_some();
-    let name = change
-        .former_name
-        .as_ref()
-        .filter(|_| !is_renamed)
-        .unwrap_or(&subject.name);
-    match (named(name), change.mode) {
-        (Some(_), Mode::Create) => Err(Refusal::AlreadyExists(Kind::Provider).into()),
+
+    // A declaration keeps its former name in the file after it was renamed.
+    let is_renamed = target == Target::Either && named(&subject.name).is_some();
+    let name = match &change.former_name {
+        Some(former) if !is_renamed => former,
+        Some(_) | None => &subject.name,
+    };
+
+    match (named(name), target) {
+        (Some(_), Target::New) => Err(Refusal::AlreadyExists(Kind::Provider).into()),
         (Some(stored), _) if stored.is_connector() == is_connector => {
             let current = stored.version;
             if change
@@ -180,7 +209,7 @@ fn find<'s>(
             }
             Ok(Some(stored))
         }
-        (_, Mode::Update | Mode::Configure) => Err(missing(state, kind, &subject.workspace, name)),
+        (_, Target::Existing) => Err(missing(state, kind, &subject.workspace, name)),
         (Some(_), _) if is_connector => Err(error::invalid_field("name", "is that of a provider")),
         (Some(_), _) => Err(error::invalid_field("name", "is that of a connector")),
         (None, _) => Ok(None),
@@ -189,18 +218,13 @@ fn find<'s>(
 
 impl<'a> Planner<'a> {
     fn plan(&self, mut provider: Provider) -> Result<Planned, Error> {
+        // The operator's own input comes first, so that all of its problems are reported together.
+        let removals = self.removals();
         let mut fields = RequestValidator::default();
-        let sorted = self.sort(&mut fields, true)?;
+        let sorted = self.sort(&mut fields, StoredClient::Kept)?;
         let values = self.static_values(&mut fields, &provider, sorted.served);
-        self.merge_settings(&mut fields, &mut provider, sorted.settings);
-        provider
-            .labels
-            .retain(|name, _| !self.declares() && !self.change.labels.contains_key(name));
-        let labels = self.change.labels.clone().into_iter();
-        provider
-            .labels
-            .extend(labels.filter_map(|(name, value)| Some((name, value?))));
-        fields.count("labels", provider.labels.len(), LABELS_MAX);
+        self.merge_settings(&mut fields, &mut provider, sorted.settings, &removals);
+        self.merge_labels(&mut fields, &mut provider, &removals);
         fields.finish(|| Some(()))?;
 
         let mut planned = Planned {
@@ -212,29 +236,37 @@ impl<'a> Planner<'a> {
             login: PlannedLogin::default(),
             command: ApplyPlan::default(),
             changes: Changes::default(),
+            repeats: None,
+            is_pending: false,
         };
-        self.merge_connector(&mut planned);
+
+        self.merge_connector(&mut planned, &removals);
         self.select_tenant(&mut planned);
         self.add_login_values(&mut planned)?;
         planned.role = self.role(&planned);
         self.check_issuer(&mut planned)?;
         self.prepare_login(&mut planned)?;
-        if self.change.mode == Mode::BeginLogin {
+        if self.intent.login == Some(LoginStep::Begin) {
             return Ok(planned);
         }
+
         self.check_unknown_settings(&mut planned)?;
+        self.check_host_selection(&planned)?;
+        self.check_narrowings(&planned)?;
         self.describe(&mut planned);
+
         match self.stored {
             None => self.create(&mut planned, values)?,
             Some(stored) if stored.is_connector() => self.update_connector(stored, &mut planned)?,
-            Some(stored) => self.update(stored, &mut planned, values)?,
+            Some(stored) => self.update(stored, &mut planned, values, &removals)?,
         }
+
+        // A command that rests on the stored object is refused if that has changed meanwhile.
         planned.is_independent = self.is_independent(&planned);
-        let version = self
-            .stored
-            .filter(|_| !planned.is_independent)
-            .map(|stored| stored.version);
-        planned.command.version = version.or(self.change.expected_version);
+        planned.command.version = match self.stored {
+            Some(stored) if !planned.is_independent => Some(stored.version),
+            Some(_) | None => self.change.expected_version,
+        };
         planned.command.provider = self.stored.map(|stored| stored.id);
         Ok(planned)
     }
@@ -251,29 +283,53 @@ impl<'a> Planner<'a> {
     ) -> bool {
         let change = self.change;
         let Some(old) = self.stored else {
-            return change.mode == Mode::Create
+            return self.intent.target == Target::New
                 && command.tokens.is_empty()
                 && refreshes
                     .iter()
                     .all(|r| r.plan.config.cluster_subject().is_none())
                 && self.profile.is_some();
         };
+        if !self.intent.is_patch() || !old.is_plain() || !refreshes.is_empty() {
+            return false;
+        }
+
+        let restates = self.restates_settings();
         let mut settings = change.config.keys().chain(&change.delete_config);
-        change.mode == Mode::Update
-            && old.is_plain()
-            && refreshes.is_empty()
-            && settings.all(|name| {
-                old.config.get(name) != provider.config.get(name)
-                    && !login::PAGES.contains(&name.as_str())
-            })
-            && change
+        let has_all_settings = settings.all(|name| {
+            let is_restated = restates
+                && (provider.config.contains_key(name) || change.delete_config.contains(name));
+            (is_restated || old.config.get(name) != provider.config.get(name))
+                && !login::PAGES.contains(&name.as_str())
+        });
+        let has_all_labels = restates
+            || change
                 .labels
                 .keys()
-                .all(|name| old.labels.get(name) != provider.labels.get(name))
+                .all(|name| old.labels.get(name) != provider.labels.get(name));
+        has_all_settings && has_all_labels
     }
 
-    fn declares(&self) -> bool {
-        self.change.mode == Mode::Declare
+    /// Whether the command repeats the requested settings and labels that look unchanged. It then needs no version
+    /// check, so identical updates do not conflict. Only an editor may overwrite what another caller has just written.
+    fn restates_settings(&self) -> bool {
+        self.permissions.is_editor && self.intent.is_patch()
+    }
+
+    fn merge_labels(
+        &self,
+        fields: &mut RequestValidator,
+        provider: &mut Provider,
+        removals: &Removals<'_>,
+    ) {
+        provider
+            .labels
+            .retain(|name, _| !removals.labels.contains(&name));
+        let given = self.change.labels.clone().into_iter();
+        provider
+            .labels
+            .extend(given.filter_map(|(name, value)| Some((name, value?))));
+        fields.count("labels", provider.labels.len(), LABELS_MAX);
     }
 
     /// The stored credentials.
@@ -287,15 +343,16 @@ impl<'a> Planner<'a> {
     /// Settings and addresses decide where live tokens and users are sent, and names and labels who reads the tokens.
     fn role(&self, planned: &Planned) -> Role {
         let new = &planned.provider;
-        let addresses = |p: &Provider| {
-            p.connector
-                .clone()
-                .map(|c| (c.return_to, c.connect_url, c.app_name))
-        };
+
         let redirects = self.stored.map_or(!new.labels.is_empty(), |old| {
             (&old.name, &old.config, &old.labels) != (&new.name, &new.config, &new.labels)
-                || addresses(old) != addresses(new)
+                || old
+                    .connector
+                    .as_ref()
+                    .zip(new.connector.as_ref())
+                    .is_some_and(|(old, new)| !old.looks_like(new))
         });
+
         // The mint of a hosted login stores the settings that it finds.
         let finds_settings =
             self.change.is_hosted && !planned.is_new && !planned.login.wanted.is_empty();
@@ -319,26 +376,25 @@ impl<'a> Planner<'a> {
                 provider.kind
             ));
         }
+
         let Some(stored) = self.stored else { return };
-        let profile = self.profile.filter(|_| stored.config != provider.config);
-        changes.warnings.extend(
-            profile
-                .into_iter()
-                .flat_map(|p| broken_routes(self.state, (p, stored), (p, provider))),
-        );
-        if !self.declares() {
+        if let Some(profile) = self.profile
+            && stored.config != provider.config
+        {
+            changes.warnings.extend(broken_routes(
+                self.state,
+                (profile, stored),
+                (profile, provider),
+            ));
+        }
+
+        if self.intent.unchanged == Unchanged::Written {
             return;
         }
         changes.compare("name", &stored.name, &provider.name);
         changes.compare("labels", &stored.labels, &provider.labels);
         changes.compare("", &stored.connector, &provider.connector);
         changes.compare("config", &stored.config, &provider.config);
-        if let Some([old, new]) =
-            profile.map(|p| [p.bindings(&stored.config), p.bindings(&provider.config)])
-            && new.iter().any(|binding| !old.contains(binding))
-        {
-            changes.mark_wider("config.");
-        }
     }
 
     fn create(&self, planned: &mut Planned, values: values::StaticValues) -> Result<(), Error> {
@@ -350,11 +406,13 @@ impl<'a> Planner<'a> {
             config,
             ..
         } = planned.provider.clone();
+
         let mut refreshes = BTreeMap::new();
         for refresh in &planned.refreshes {
             self.claim_token(&planned.provider, refresh, &mut planned.command)?;
             refreshes.insert(refresh.id.key.clone(), self.new_refresh(refresh)?);
         }
+
         let credentials = self.changed_values(planned, values)?;
         let create = CreateProvider {
             id,
@@ -369,10 +427,10 @@ impl<'a> Planner<'a> {
             .command
             .edits
             .push(connector::creation(&planned.provider, create));
-        planned
-            .command
-            .edits
-            .extend(labelling(&BTreeMap::new(), &planned.provider));
+        planned.command.edits.extend(labelling(
+            &planned.provider,
+            difference(&BTreeMap::new(), &planned.provider.labels),
+        ));
         Ok(())
     }
 
@@ -381,19 +439,30 @@ impl<'a> Planner<'a> {
         stored: &Provider,
         planned: &mut Planned,
         values: values::StaticValues,
+        removals: &Removals<'_>,
     ) -> Result<(), Error> {
-        self.update_values(stored, planned, values)?;
+        self.update_values(stored, planned, values, removals)?;
+
         let Planned {
             provider,
             refreshes,
             command,
             changes,
+            repeats,
             ..
         } = planned;
-        command.edits.extend(labelling(&stored.labels, provider));
-        for refresh in refreshes {
-            self.store_refresh(provider, refresh, command, changes)?;
+        let mut labels = difference(&stored.labels, &provider.labels);
+        if self.restates_settings() && refreshes.is_empty() {
+            labels.extend(self.change.labels.clone());
         }
+        command.edits.extend(labelling(provider, labels));
+
+        for refresh in refreshes {
+            *repeats = self
+                .store_refresh(provider, refresh, command, changes)?
+                .or(*repeats);
+        }
+
         if provider.name != stored.name {
             // Whoever refers to the new name cannot wait for a mint.
             if !command.refreshes.is_empty() {
@@ -410,8 +479,8 @@ impl<'a> Planner<'a> {
     }
 }
 
-fn labelling(old: &BTreeMap<String, String>, new: &Provider) -> Option<Command> {
-    let (provider, labels) = (new.id, difference(old, &new.labels));
+fn labelling(provider: &Provider, labels: BTreeMap<String, Option<String>>) -> Option<Command> {
+    let provider = provider.id;
     (!labels.is_empty()).then_some(Command::SetLabels(SetLabels { provider, labels }))
 }
 

@@ -1,6 +1,4 @@
 //! Merges a request with the stored refresh, and decides which stored secrets may stay.
-//!
-//! Until a request is checked, an empty secret in it stands for the stored one.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +9,16 @@ use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::{Plan, RefreshRequest};
 use evermint_core::profile::{Profile, RefreshSpec, TokenUrl};
 use evermint_core::provider::Provider;
-use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::{self, OAuth2RefreshToken};
 use evermint_core::version::Feature;
 use evermint_seal::refresh_token::USER_FILE;
 
 use super::Planner;
-use super::change::Mode;
+use super::check::RefreshToken;
 use super::grant::{Token, moved};
 use super::material::{Sorted, is_material};
+use super::normalize::{LoginStep, Omitted};
 use crate::error::{self, Error};
 use crate::operations::secrets::Secrets;
 use crate::ports::RefreshPolicy;
@@ -41,7 +39,7 @@ pub(crate) struct PlannedRefresh {
     pub(crate) token: Token,
 }
 
-/// The request that would configure the refresh of a credential, with empty secrets and without the refresh token.
+/// The request that would configure the refresh of a credential, keeping all of its secrets except for the refresh token.
 pub(crate) fn stored_request(
     policy: &dyn RefreshPolicy,
     profile: Option<&Profile>,
@@ -63,7 +61,8 @@ pub(crate) fn stored_request(
     Some(RefreshRequest {
         key: Some(credential.id.key.clone()),
         strategy: Some(config.strategy),
-        secrets: names.map(|name| (name.clone(), Secret::from(""))).collect(),
+        secrets: Secrets::new(),
+        kept: names.cloned().collect(),
         token_url: config.token_url.clone(),
         revoke_url: config.revoke_url.clone(),
         scopes: config.scopes.clone(),
@@ -76,71 +75,109 @@ pub(crate) fn stored_request(
     })
 }
 
+/// Whether a request builds on the secrets and settings of the stored OAuth client.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoredClient {
+    Kept,
+    Dropped,
+}
+
 impl Planner<'_> {
-    /// Sorts the values of the change. Its material goes into the first refresh, on top of the stored one, and unless it
-    /// `keeps_client`, without what belongs to the stored client.
+    /// Sorts the values of the change. Its material goes into the first refresh, on top of the stored one.
     pub(super) fn sort(
         &self,
         fields: &mut RequestValidator,
-        keeps_client: bool,
+        client: StoredClient,
     ) -> Result<Sorted, Error> {
-        let (change, mut request) = (self.change, self.change.refreshes.first().cloned());
-        // A connector that a changed profile has made invalid still takes other changes.
-        let is_app = change.connector.as_ref().is_some_and(|connector| {
-            connector.keep_alive_ms.is_some()
-                || change.given().chain(change.deleted()).next().is_some()
-        });
-        if is_app || change.is_login() {
-            self.check_login(request.get_or_insert_default())?;
-        }
-        // Without its refresh token, only the login page tells a new app for users from one for client credentials.
-        if let Some(request) = request.as_mut().filter(|_| {
-            self.declares() && self.stored.is_none() && change.config.contains_key(setting::PAGE)
-        }) {
-            request.strategy.get_or_insert(OAuth2RefreshToken);
-        }
-        request = request.or_else(|| self.rescoped());
-        self.ask_for_identity(&mut request);
+        let mut request = self.implied_request()?;
         let mut is_asked = request.is_some();
+
         if let Some((base, stored)) = self.base(request.as_ref()) {
             let spec = self.profile.and_then(|profile| profile.spec_of(base));
-            let is_stored_material = |name: &str| spec.is_some_and(|spec| is_material(spec, name));
-            let mut secrets = change
-                .credentials
-                .iter()
-                .filter(|(name, _)| is_stored_material(name));
-            let has_grant = stored.strategy.is_some_and(Strategy::has_lasting_grant);
-            if !self.declares() {
-                is_asked |= self.deleted_material().any(|name| is_stored_material(name));
+            if self.intent.omitted == Omitted::Removed {
+                self.keep_strategy(spec, stored, &mut request);
+            } else {
+                is_asked |= self
+                    .deleted_material()
+                    .any(|name| spec.is_some_and(|spec| is_material(spec, name)));
                 let stored = self.without_former_proof(base, spec, stored);
-                request =
-                    Some(self.overlay(spec, stored, request.unwrap_or_default(), keeps_client));
-            } else if (has_grant && is_asked && self.asked_identity().is_none())
-                || secrets.any(|(_, value)| has_grant || value.secret.is_empty())
-            {
-                // A client without its refresh token would look like one for client credentials.
-                let request = request.get_or_insert_default();
-                (request.key, request.strategy) = (stored.key, stored.strategy);
+                request = Some(self.overlay(spec, stored, request.unwrap_or_default(), client));
             }
         }
-        let mut settings = change.config.clone();
+
+        let mut settings = self.change.config.clone();
         if let Some(request) = &mut request {
             self.sort_identity(request, &mut settings)?;
         }
-        is_asked |= settings.len() != change.config.len();
-        let profile = self.profile.filter(|_| change.mode != Mode::Configure);
+        is_asked |= settings.len() != self.change.config.len();
+
+        // A request that consists of a refresh has sorted its material itself.
+        let profile = if self.intent.omitted == Omitted::KeptIfNeeded {
+            None
+        } else {
+            self.profile
+        };
         let mut sorted = Sorted::new(
             fields,
             profile,
-            change.credentials.clone(),
+            self.change.credentials.clone(),
             settings,
             request,
         );
         self.check_no_key(&sorted)?;
-        sorted.refresh = sorted
-            .refresh
-            .filter(|_| is_asked || sorted.has_material || change.mode != Mode::Update);
+
+        if self.intent.is_patch() && !is_asked && !sorted.has_material {
+            sorted.refresh = None;
+        }
         Ok(sorted)
+    }
+
+    /// The first refresh of the change, or the one that its login, its settings or its identity imply.
+    fn implied_request(&self) -> Result<Option<RefreshRequest>, Error> {
+        let change = self.change;
+        let mut request = change.refreshes.first().cloned();
+
+        // A connector that a changed profile has made invalid still takes other changes.
+        let changes_app = change.connector.as_ref().is_some_and(|connector| {
+            connector.keep_alive_ms.is_some()
+                || change.given().chain(change.deleted()).next().is_some()
+        });
+        if changes_app || self.intent.login.is_some() {
+            self.check_login(request.get_or_insert_default())?;
+        }
+
+        // Without its refresh token, only the login page tells a new app for users from one for client credentials.
+        let declares_app = self.intent.omitted == Omitted::Removed
+            && self.stored.is_none()
+            && change.config.contains_key(setting::PAGE);
+        if declares_app && let Some(request) = &mut request {
+            request.strategy.get_or_insert(OAuth2RefreshToken);
+        }
+
+        request = request.or_else(|| self.rescoped());
+        self.ask_for_identity(&mut request);
+        Ok(request)
+    }
+
+    /// Gives a declaration the stored strategy if it relies on stored secrets. Without its refresh token, for example,
+    /// a client would look like one for client credentials.
+    fn keep_strategy(
+        &self,
+        spec: Option<&RefreshSpec>,
+        stored: RefreshRequest,
+        request: &mut Option<RefreshRequest>,
+    ) {
+        let has_grant = stored.strategy.is_some_and(Strategy::has_lasting_grant);
+        let describes_grant = has_grant && request.is_some() && self.asked_identity().is_none();
+        let needs_stored_secret = self.change.credentials.iter().any(|(name, value)| {
+            spec.is_some_and(|spec| is_material(spec, name)) && (has_grant || value.is_kept())
+        });
+
+        if describes_grant || needs_stored_secret {
+            let request = request.get_or_insert_default();
+            request.key = stored.key;
+            request.strategy = stored.strategy;
+        }
     }
 
     /// The names to delete that are neither settings nor credentials.
@@ -183,24 +220,19 @@ impl Planner<'_> {
         spec: Option<&RefreshSpec>,
         mut stored: RefreshRequest,
         given: RefreshRequest,
-        keeps_client: bool,
+        client: StoredClient,
     ) -> RefreshRequest {
         fn or<T: Default + PartialEq>(given: T, stored: T) -> T {
             if given == T::default() { stored } else { given }
         }
-        for name in given
-            .material
-            .keys()
-            .chain(given.secrets.keys())
-            .chain(self.deleted_material())
-        {
-            let name = declared_name(spec, name);
-            stored.material.remove(name);
-            stored.secrets.remove(name);
-            stored.material_ends.remove(name);
+
+        for name in given.material_names().chain(self.deleted_material()) {
+            let replaced = declared_name(spec, name);
+            stored.retain_material(|name| name != replaced);
         }
-        if !keeps_client {
-            stored.secrets.clear();
+
+        if client == StoredClient::Dropped {
+            stored.kept.clear();
             stored.material_ends.clear();
             stored
                 .material
@@ -209,6 +241,7 @@ impl Planner<'_> {
                 (stored.revoke_url, stored.replay, stored.scopes) = Default::default();
             }
         }
+
         // The profile makes its endpoints from the new values.
         if spec.is_some_and(|spec| matches!(spec.token_url, TokenUrl::Template(_))) {
             stored.token_url.clear();
@@ -216,6 +249,7 @@ impl Planner<'_> {
         if spec.is_some_and(|spec| !spec.revoke_url.is_empty()) {
             stored.revoke_url.clear();
         }
+
         stored.material.extend(given.material);
         stored.secrets.extend(given.secrets);
         stored.material_ends.extend(given.material_ends);
@@ -252,6 +286,7 @@ impl Planner<'_> {
             }
             all.push(next);
         }
+
         match all
             .iter()
             .find(|refresh| refresh.is_moved && !refresh.kept.is_empty())
@@ -278,13 +313,16 @@ impl Planner<'_> {
                     .material,
             )
         };
-        if let (Mode::Configure, [given]) = (self.change.mode, &self.change.refreshes[..]) {
+
+        if self.intent.omitted == Omitted::KeptIfNeeded
+            && let [given] = &self.change.refreshes[..]
+        {
             let alone = self.refresh(provider, given.clone());
             let has_material = !(given.material.is_empty() && given.secrets.is_empty());
             let is_complete = alone.as_ref().is_ok_and(|alone| {
                 // Without any secret, it only changes settings of the same client.
                 let omits_secrets = alone.plan.secrets.is_empty()
-                    && !merged.secrets.is_empty()
+                    && !merged.kept.is_empty()
                     && old(alone) == Some(&alone.plan.config.material);
                 (has_material || given.strategy.is_some())
                     && alone.kept.is_empty()
@@ -294,14 +332,17 @@ impl Planner<'_> {
                 return alone;
             }
         }
+
         let new = self.refresh(provider, merged)?;
         // Discovery can register another client at the same issuer.
         let is_registered = provider.config.contains_key(setting::SERVER)
             && old(&new).is_some_and(|old| {
                 old.get("client_id") != new.plan.config.material.get("client_id")
             });
-        if self.change.is_login() && provider.is_plain() && (new.is_moved || is_registered) {
-            let anew = self.sort(&mut RequestValidator::default(), false)?.refresh;
+        if self.intent.login.is_some() && provider.is_plain() && (new.is_moved || is_registered) {
+            let anew = self
+                .sort(&mut RequestValidator::default(), StoredClient::Dropped)?
+                .refresh;
             return self.refresh(provider, anew.unwrap_or_default());
         }
         Ok(new)
@@ -313,7 +354,6 @@ impl Planner<'_> {
         provider: &Provider,
         mut request: RefreshRequest,
     ) -> Result<PlannedRefresh, Error> {
-        let (change, mut fields) = (self.change, self.change.problems.clone());
         let known = self
             .credentials()
             .find(|c| request.key.as_ref() == Some(&c.id.key));
@@ -324,39 +364,24 @@ impl Planner<'_> {
             .unwrap_or_default();
         let spec = known.and_then(|credential| self.profile?.spec_of(credential));
 
-        let mut names = request.secrets.keys().chain(request.material.keys());
-        let lacks_token =
-            !names.any(|name| [REFRESH_TOKEN, USER_FILE].contains(&declared_name(spec, name)));
+        // The stored refresh token stays unless the request or its login brings another one.
+        let lacks_token = !request
+            .material_names()
+            .any(|name| [REFRESH_TOKEN, USER_FILE].contains(&declared_name(spec, name)));
         let old_strategy = old
             .map(|old| old.config.strategy)
             .filter(|old| request.strategy.is_none_or(|new| new == *old));
         if lacks_token
             && old_strategy.is_some()
             && stored.contains_key(REFRESH_TOKEN)
-            && !change.is_login()
+            && self.intent.login.is_none()
         {
             request.strategy = old_strategy;
-            request
-                .secrets
-                .insert(REFRESH_TOKEN.to_owned(), Secret::from(""));
+            request.kept.insert(REFRESH_TOKEN.to_owned());
         }
-        let mut kept = BTreeSet::new();
-        for (name, secret) in request
-            .secrets
-            .iter_mut()
-            .filter(|(_, secret)| secret.is_empty())
-        {
-            let name = declared_name(spec, name);
-            let mut given = change
-                .given()
-                .chain(change.refreshes.iter().flat_map(|r| r.secrets.keys()));
-            if self.declares() || !given.any(|given| declared_name(spec, given) == name) {
-                let absent = || error::invalid_field(&entry("secret_material", name), NOT_STORED);
-                *secret = stored.get(name).ok_or_else(absent)?.clone();
-                kept.insert(name.to_owned());
-            }
-        }
-        if change.is_login() && request.strategy != Some(OAuth2RefreshToken) {
+        let kept = fill_in_kept(&mut request, spec, &stored)?;
+
+        if self.intent.login.is_some() && request.strategy != Some(OAuth2RefreshToken) {
             // Without a user, each mint asks for the scopes.
             let scopes = provider
                 .config
@@ -364,33 +389,34 @@ impl Planner<'_> {
                 .map(|text| text.split_whitespace().map(str::to_owned));
             request.scopes = scopes.map_or(request.scopes, Iterator::collect);
         }
-        let may_wait = (self.declares() || old_strategy.is_some())
-            && change.mode != Mode::Login
+
+        // An OAuth app may lack its refresh token until somebody logs in, but a working grant never gives way to one.
+        let may_await_login = (self.intent.omitted == Omitted::Removed || old_strategy.is_some())
             && self.state.has(Feature::Plans)
             && !known.is_some_and(|credential| credential.has_working_grant());
-        let waits = may_wait || change.connector.is_some() || change.mode == Mode::BeginLogin;
+        let needs_token = match self.intent.login {
+            Some(step) => step == LoginStep::Finish,
+            None => !may_await_login && self.change.connector.is_none(),
+        };
+        let token = if needs_token {
+            RefreshToken::Required
+        } else {
+            RefreshToken::Optional
+        };
+
+        let mut fields = self.change.problems.clone();
         let key = request.key.clone();
-        let plan = self.check_refresh(&mut fields, provider, request, waits);
+        let plan = self.check_refresh(&mut fields, provider, request, token);
         let (key, mut plan) = fields.finish(|| key.zip(plan))?;
 
         let is_moved = old.is_some_and(|old| self.is_moved(old, &stored, &plan));
-        if let Some(old) = old.filter(|_| self.declares() && !is_moved) {
-            // No file declares the scopes of a login, or the end of its refresh token.
-            if let Some((name, scopes)) = old.config.material.get_key_value(LOGIN_SCOPE) {
-                plan.config
-                    .material
-                    .entry(name.clone())
-                    .or_insert_with(|| scopes.clone());
-            }
-            if let Some((name, end)) = old.config.material_ends.get_key_value(REFRESH_TOKEN)
-                && kept.contains(name)
-            {
-                plan.config
-                    .material_ends
-                    .entry(name.clone())
-                    .or_insert(*end);
-            }
+        if let Some(old) = old
+            && self.intent.omitted == Omitted::Removed
+            && !is_moved
+        {
+            keep_login_facts(old, &kept, &mut plan);
         }
+
         let id = CredentialId {
             provider: provider.id,
             key,
@@ -413,6 +439,41 @@ impl Planner<'_> {
             || policy.endpoints(old, stored) != policy.endpoints(new, &plan.secrets)
             // The material of this strategy names the command that gets the secrets.
             || (old.strategy == Strategy::Exec && old.material != new.material)
+    }
+}
+
+/// Gives the kept secrets of a request their stored values. Returns their names in the strategy.
+fn fill_in_kept(
+    request: &mut RefreshRequest,
+    spec: Option<&RefreshSpec>,
+    stored: &Secrets,
+) -> Result<BTreeSet<String>, Error> {
+    let mut kept = BTreeSet::new();
+    for given in std::mem::take(&mut request.kept) {
+        let name = declared_name(spec, &given);
+        let absent = || error::invalid_field(&entry("secret_material", name), NOT_STORED);
+        let secret = stored.get(name).ok_or_else(absent)?;
+        request.secrets.insert(name.to_owned(), secret.clone());
+        kept.insert(name.to_owned());
+    }
+    Ok(kept)
+}
+
+/// Keeps what no file declares: the scopes of a login, and the expiry of its refresh token.
+fn keep_login_facts(old: &Refresh, kept: &BTreeSet<String>, plan: &mut Plan) {
+    if let Some((name, scopes)) = old.config.material.get_key_value(LOGIN_SCOPE) {
+        plan.config
+            .material
+            .entry(name.clone())
+            .or_insert_with(|| scopes.clone());
+    }
+    if let Some((name, end)) = old.config.material_ends.get_key_value(REFRESH_TOKEN)
+        && kept.contains(name)
+    {
+        plan.config
+            .material_ends
+            .entry(name.clone())
+            .or_insert(*end);
     }
 }
 

@@ -7,7 +7,6 @@ use evermint_core::profile::refresh::RefreshRequest;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
 
-use super::change::Mode;
 use super::{Planned, Planner};
 use crate::error::{self, Error};
 use crate::validate::entry;
@@ -34,6 +33,7 @@ impl Planner<'_> {
             {
                 continue;
             }
+
             let problem = format!("is no setting of the type {}", profile.id);
             let is_address = ["base_url", "endpoint", "endpoint_url", "api_base"]
                 .iter()
@@ -43,15 +43,16 @@ impl Planner<'_> {
                     .config_value(&planned.provider.config, own)
                     .is_some()
             };
-            if let Some(own) = addresses
-                .first()
-                .filter(|_| is_address && !addresses.iter().any(is_used))
+            if is_address
+                && !addresses.iter().any(is_used)
+                && let Some(own) = addresses.first()
             {
                 return Err(error::invalid_field(
                     &entry("config", name),
                     &format!("{problem}, so calls would not go there; use {own}"),
                 ));
             }
+
             // This type stands for any service, so it cannot know its settings.
             if profile.id.as_str() == "generic-oauth2" {
                 continue;
@@ -95,11 +96,12 @@ impl Planner<'_> {
 
     /// The new default scopes of a refresh, if changed settings select another variant of its profile.
     pub(super) fn rescoped(&self) -> Option<RefreshRequest> {
-        let (profile, old) = (
-            self.profile?,
-            self.stored
-                .filter(|old| old.is_plain() && self.change.mode == Mode::Update)?,
-        );
+        let profile = self.profile?;
+        let old = self.stored?;
+        if !old.is_plain() || !self.intent.is_patch() {
+            return None;
+        }
+
         let mut new = old.clone();
         new.config.retain(|name, _| {
             !self
@@ -109,6 +111,7 @@ impl Planner<'_> {
                 .any(|other| self.is_same_setting(name, other))
         });
         self.set(&mut new, self.change.config.clone());
+
         self.credentials().find_map(|credential| {
             let (spec, config) = (
                 profile.spec_of(credential)?,

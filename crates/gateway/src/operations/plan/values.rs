@@ -4,16 +4,15 @@ use std::collections::BTreeMap;
 
 use evermint_core::command::{Command, DeleteRefresh, StaticValue, UpdateProvider};
 use evermint_core::id::{CredentialId, CredentialKey};
-use evermint_core::identity::Identity;
-use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_seal::Context;
 
-use super::change::{Mode, PlainValue};
+use super::change::{PlainValue, SecretSource};
 use super::diff::difference;
 use super::grant::has_grant;
 use super::long_lived::{LongLived, public_text};
+use super::normalize::{Removals, Unchanged};
 use super::refresh::NOT_STORED;
 use super::{Planned, Planner};
 use crate::error::{self, Error};
@@ -39,8 +38,9 @@ impl Planner<'_> {
                 );
                 continue;
             }
-            if let Some(kind) =
-                LongLived::of(given.text()).filter(|_| !self.change.allow_long_lived)
+
+            if !self.change.allow_long_lived
+                && let Some(kind) = LongLived::of(given.text())
                 && let Some(command) =
                     kind.advice(provider.name.as_str(), self.profile, &self.ports.catalog)
             {
@@ -50,8 +50,9 @@ impl Planner<'_> {
                 );
                 fields.problem(format!("{field}.value"), problem);
             }
-            if !(self.declares() && given.secret.is_empty()) {
-                fields.check_secret(format!("{field}.value"), &given.secret);
+
+            if let SecretSource::Given(secret) = &given.secret {
+                fields.check_secret(format!("{field}.value"), secret);
             }
             if self.change.delete_credentials.contains(&key) {
                 fields.problem(
@@ -70,6 +71,7 @@ impl Planner<'_> {
         fields: &mut RequestValidator,
         provider: &mut Provider,
         mut given: BTreeMap<String, String>,
+        removals: &Removals<'_>,
     ) {
         let deleted = &self.change.delete_config;
         for (name, value) in &mut given {
@@ -81,13 +83,15 @@ impl Planner<'_> {
                 Err(problem) => fields.problem(entry("config", name), problem),
             }
         }
+
         provider.config.retain(|name, _| {
-            (!self.declares() || self.is_undeclared(name))
-                && !deleted
-                    .iter()
-                    .any(|other| self.is_same_setting(name, other))
+            !removals
+                .settings
+                .iter()
+                .any(|other| self.is_same_setting(name, other))
         });
         self.set(provider, given);
+
         // Settings that a changed profile has made invalid do not block other changes.
         if self
             .stored
@@ -115,58 +119,36 @@ impl Planner<'_> {
         a == b || keys.any(|key| key.is_called(a) && key.is_called(b))
     }
 
-    /// Whether a setting stays although no file declares it: a login or the host has brought it, or a key file that stays.
-    fn is_undeclared(&self, name: &str) -> bool {
-        let keeps_file = self
-            .change
-            .credentials
-            .iter()
-            .any(|(name, value)| value.secret.is_empty() && self.is_key_file(name));
-        let is_of_file = ["project_id", "quota_project_id"]
-            .iter()
-            .any(|key| self.is_same_setting(name, key));
-        let is_of_host = self.asked_identity() == Some(Identity::Host)
-            && self.is_same_setting(name, "GOOGLE_CLOUD_PROJECT");
-        let is_of_login =
-            setting::ALL.contains(&name) || self.profile.is_some_and(|p| p.is_of_connection(name));
-        self.change.connector.is_none() && (is_of_login || is_of_host || (keeps_file && is_of_file))
-    }
-
-    fn is_key_file(&self, name: &str) -> bool {
-        let specs = self.credentials().filter_map(|c| self.profile?.spec_of(c));
-        specs
-            .flat_map(|spec| &spec.material)
-            .any(|m| m.is_called(name) && m.name.ends_with("_json"))
-    }
-
     /// Seals the static values, except for those that a declaration leaves as they are.
     pub(super) fn changed_values(
         &self,
         planned: &mut Planned,
         values: StaticValues,
     ) -> Result<BTreeMap<CredentialKey, StaticValue>, Error> {
-        let (provider, mut changed) = (planned.provider.id, BTreeMap::new());
-        for (
-            key,
-            PlainValue {
-                mut secret,
-                expires_at,
-            },
-        ) in values
-        {
-            let (field, id) = (format!("credentials.{key}"), CredentialId { provider, key });
-            let known = self.state.credentials.get(&id).filter(|_| self.declares());
+        let mut changed = BTreeMap::new();
+        for (key, PlainValue { secret, expires_at }) in values {
+            let field = format!("credentials.{key}");
+            let id = CredentialId {
+                provider: planned.provider.id,
+                key,
+            };
+            let known = match self.intent.unchanged {
+                Unchanged::Skipped => self.state.credentials.get(&id),
+                Unchanged::Written => None,
+            };
             let old = known
                 .map(|c| self.sealer.static_value(c))
                 .transpose()?
                 .flatten();
             let old_end = known.and_then(|c| Some(self.state.date(c.value.as_ref()?.expires_at?)));
-            if secret.is_empty() {
-                let field = entry("credentials", id.key.as_str());
-                secret = old
-                    .clone()
-                    .ok_or_else(|| error::invalid_field(&field, NOT_STORED))?;
-            }
+
+            let not_stored =
+                || error::invalid_field(&entry("credentials", id.key.as_str()), NOT_STORED);
+            let secret = match secret {
+                SecretSource::Given(secret) => secret,
+                SecretSource::Stored => old.clone().ok_or_else(not_stored)?,
+            };
+
             if old.as_ref().map(Secret::expose) != Some(secret.expose()) {
                 planned.changes.secret(&field, old.is_some(), true);
             } else if old_end == expires_at {
@@ -187,17 +169,25 @@ impl Planner<'_> {
         stored: &Provider,
         planned: &mut Planned,
         values: StaticValues,
+        removals: &Removals<'_>,
     ) -> Result<(), Error> {
         let deleted = self.change.delete_credentials.iter();
         let mut credentials: BTreeMap<_, _> = deleted
             .filter_map(|key| Some((key.parse().ok()?, None)))
             .collect();
-        let is_planned = |id| planned.refreshes.iter().any(|refresh| refresh.id == id);
-        for credential in self
-            .credentials()
-            .filter(|c| self.declares() && !is_planned(c.id.clone()))
-        {
-            let (key, is_declared) = (&credential.id.key, values.contains_key(&credential.id.key));
+
+        for credential in &removals.credentials {
+            if planned
+                .refreshes
+                .iter()
+                .any(|refresh| refresh.id == credential.id)
+            {
+                continue;
+            }
+
+            // No file can bring a grant back, so leaving it out does not delete it.
+            let key = &credential.id.key;
+            let is_declared = values.contains_key(key);
             if has_grant(stored, credential) {
                 if is_declared {
                     let problem = "is minted from a grant, which `evermint provider refresh delete` has to delete first";
@@ -208,6 +198,7 @@ impl Planner<'_> {
                 }
                 continue;
             }
+
             if credential.refresh.is_some() {
                 planned
                     .changes
@@ -230,11 +221,19 @@ impl Planner<'_> {
                 .into_iter()
                 .map(|(key, value)| (key, Some(value))),
         );
-        let config = difference(&stored.config, &planned.provider.config);
+
+        let mut config = difference(&stored.config, &planned.provider.config);
+        if self.restates_settings() && planned.refreshes.is_empty() {
+            let named = self.change.config.keys().chain(&self.change.delete_config);
+            config.extend(
+                named.map(|name| (name.clone(), planned.provider.config.get(name).cloned())),
+            );
+        }
+
         let expires_at = self.change.expires_at.clone();
         let is_empty = config.is_empty() && credentials.is_empty() && expires_at.is_empty();
         // Each update makes a version.
-        if !is_empty || (self.change.mode == Mode::Update && planned.refreshes.is_empty()) {
+        if !is_empty || (self.intent.is_patch() && planned.refreshes.is_empty()) {
             let update = UpdateProvider {
                 id: stored.id,
                 expected_version: None,

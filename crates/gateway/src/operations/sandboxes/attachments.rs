@@ -131,14 +131,13 @@ impl Operations {
             );
             return Err(error::new(Reason::FailedPrecondition, message));
         }
-        let loss = self
-            .narrowing_loss(provider.id, narrowed.as_ref(), until)
-            .await;
+        self.check_grant_is_whole(&provider, narrowed.as_ref(), until)
+            .await?;
         written.state = self.state();
         Ok(written.map(|is_changed, state| Attached {
             sandbox: state.sandboxes.get(&sandbox.id).cloned(),
             is_changed,
-            warnings: Vec::from_iter(loss.or(risk)),
+            warnings: Vec::from_iter(risk),
             is_new: !sandbox.providers.contains(&provider.id),
         }))
     }

@@ -4,11 +4,14 @@ use evermint_core::attachment::{NarrowBy, Narrowed};
 use evermint_core::credential::Verdict;
 use evermint_core::derived;
 use evermint_core::id::{CredentialId, ProviderId};
+use evermint_core::provider::Provider;
 use evermint_core::state::State;
 use tokio::time::Instant;
 
+use crate::error::{self, Error};
 use crate::operations::Operations;
 use crate::operations::resources::Stored;
+use crate::reason::Reason;
 
 impl Operations {
     /// The warning for the first narrowing of a refresh token at an issuer of which nothing is known.
@@ -56,8 +59,22 @@ impl Operations {
         }
     }
 
+    /// Fails if a narrowing turns out to have narrowed the provider's whole grant.
+    pub(crate) async fn check_grant_is_whole(
+        &self,
+        provider: &Provider,
+        narrowed: Option<&Narrowed>,
+        until: Instant,
+    ) -> Result<(), Error> {
+        let Some(loss) = self.narrowing_loss(provider.id, narrowed, until).await else {
+            return Ok(());
+        };
+        let message = format!("provider {} is attached, but {loss}", provider.name);
+        Err(error::new(Reason::FailedPrecondition, message))
+    }
+
     /// Waits for the mint that checks a grant after its first narrowing, and says what the grant has lost.
-    pub(super) async fn narrowing_loss(
+    async fn narrowing_loss(
         &self,
         provider: ProviderId,
         narrowed: Option<&Narrowed>,

@@ -20,6 +20,7 @@ async fn a_report_brings_the_retry_of_a_lost_answer_forward() {
         class: FailureClass::Unclear,
         cause: "502".to_owned(),
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     };
     w.harness.cluster.fail(&connection(&w).id, lost);

@@ -107,6 +107,7 @@ impl Issuer {
                 class: FailureClass::GrantRefused,
                 cause: "the issuer answered invalid_grant".to_owned(),
                 remedy: "log in again".to_owned(),
+                kind: Default::default(),
                 retry_after_ms: None,
             };
             Some(match is_refused {

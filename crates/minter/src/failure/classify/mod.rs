@@ -10,6 +10,7 @@ mod meaning;
 
 use std::time::{Duration, SystemTime};
 
+use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass};
 use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use evermint_core::strategy::Strategy;
@@ -62,10 +63,11 @@ impl ErrorClassifier<'_> {
                 "correct the token endpoint, or allow it in the configuration of the replicas",
                 None,
             ),
-            NoAnswer::Unsent { cause, retry_after } => {
-                let remedy = crate::http::transport::trust::remedy(&cause);
-                self.failure(FailureClass::Unsent, &cause, remedy, retry_after)
-            }
+            NoAnswer::Unsent {
+                cause,
+                remedy,
+                retry_after,
+            } => self.failure(FailureClass::Unsent, &cause, remedy, retry_after),
             NoAnswer::Lost { cause } => self.failure(self.lost(), &cause, "", None),
         }
     }
@@ -137,7 +139,10 @@ impl ErrorClassifier<'_> {
             (_, UnusableResponse::Problem(problem)) => format!("HTTP {status} with {problem}"),
             _ => body.line(status),
         };
-        self.failure(class, &cause, &hint, requested_delay(answer))
+        Failure {
+            kind: kind_of(&body.error),
+            ..self.failure(class, &cause, &hint, requested_delay(answer))
+        }
     }
 
     /// The issuer's error code; empty if there is none.
@@ -231,8 +236,23 @@ impl ErrorClassifier<'_> {
             class,
             cause: self.redactor.clean(cause),
             remedy: bounded(remedy.to_owned()),
+            kind: Default::default(),
             retry_after_ms: retry_after.map(|wait| millis(wait).min(RETRY_AFTER_MAX_MS)),
         }
+    }
+}
+
+/// Translates the issuer's error into the causes that the cluster acts on.
+fn kind_of(error: &IssuerError) -> FailureKind {
+    match &*error.code.to_ascii_lowercase() {
+        "invalid_client"
+        | "deleted_client"
+        | "incorrect_client_credentials"
+        | "bad_client_secret" => FailureKind::InvalidClient,
+        "invalid_scope" => FailureKind::InvalidScope,
+        // Some issuers send a generic code, and put the specific one into the description.
+        _ if error.description.contains("invalid_scope") => FailureKind::InvalidScope,
+        _ => FailureKind::Other,
     }
 }
 

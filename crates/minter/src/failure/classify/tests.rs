@@ -218,6 +218,7 @@ fn no_answer_is_unsent_or_lost() {
             proof: Proof::Static,
         };
         let unsent = classifier.no_answer(NoAnswer::Unsent {
+            remedy: "",
             cause: "no route".to_owned(),
             retry_after: Some(Duration::from_secs(3)),
         });

@@ -183,6 +183,8 @@ pub enum NoAnswer {
     Unsent {
         /// One line for the operator.
         cause: String,
+        /// What the operator can do; empty if only waiting helps.
+        remedy: &'static str,
         /// When to retry, if that is known.
         retry_after: Option<Duration>,
     },
@@ -483,12 +485,11 @@ mod explain;
 mod reach;
 pub(crate) mod trust;
 
-const UNREACHABLE: &str = "cannot reach";
-
 fn unsent(cause: String) -> NoAnswer {
     NoAnswer::Unsent {
         cause,
         retry_after: None,
+        remedy: "",
     }
 }
 
@@ -509,6 +510,7 @@ fn unsent_by_limit(issuer: &str, limited: LimitError) -> NoAnswer {
     };
     NoAnswer::Unsent {
         cause: format!("{issuer} {cause}"),
+        remedy: "",
         retry_after,
     }
 }
@@ -518,13 +520,17 @@ fn describe(issuer: &str, error: &reqwest::Error, is_unsent: bool) -> NoAnswer {
     if let Some(refused) = find_cause::<AddressRefused>(error) {
         return unsent(refused.to_string());
     }
-    let why = if error.is_timeout() && error.is_connect() {
-        "the connection was not established in time".to_owned()
+    let (why, remedy) = if error.is_timeout() && error.is_connect() {
+        ("the connection was not established in time".to_owned(), "")
     } else {
         trust::explain(root_cause(error))
     };
     if is_unsent {
-        unsent(format!("{UNREACHABLE} {issuer}: {why}"))
+        NoAnswer::Unsent {
+            cause: format!("cannot reach {issuer}: {why}"),
+            remedy,
+            retry_after: None,
+        }
     } else {
         NoAnswer::Lost {
             cause: format!("no complete response from {issuer}: {why}"),

@@ -35,19 +35,13 @@ pub(super) fn with(files: &[String]) -> Result<Option<ClientConfig>, Error> {
 }
 
 /// Replaces the names that WebPKI has for an untrusted certificate. They reach this crate only as text.
-pub(super) fn explain(cause: String) -> String {
-    match cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
-        true => UNTRUSTED.to_owned(),
-        false => cause,
-    }
-}
-
-/// The remedy for a request that was not sent; empty if only waiting helps.
-pub(crate) fn remedy(cause: &str) -> &'static str {
-    match cause.ends_with(UNTRUSTED) {
-        true => {
-            "add the issuer's certificate, or that of its CA, to issuers.ca_files on every replica"
-        }
-        false => "",
+/// Also returns the remedy, which is empty for other errors.
+pub(super) fn explain(cause: String) -> (String, &'static str) {
+    if cause.contains("UnknownIssuer") || cause.contains("CaUsedAsEndEntity") {
+        let remedy =
+            "add the issuer's certificate, or that of its CA, to issuers.ca_files on every replica";
+        (UNTRUSTED.to_owned(), remedy)
+    } else {
+        (cause, "")
     }
 }

@@ -1,4 +1,5 @@
-//! Managed identities, in the order of `azure-identity`: App Service and Container Apps, AKS workload identity, IMDS.
+//! Managed identities, in the order of `azure-identity`: App Service and Container Apps, Azure ML and Cloud Shell,
+//! AKS workload identity, IMDS.
 
 use evermint_core::mint::{Failure, Minted};
 
@@ -28,6 +29,13 @@ pub(super) async fn token(
     client_id: Option<&str>,
 ) -> Result<HostToken, Failure> {
     let client_id = client_id.or(variables.get("AZURE_CLIENT_ID"));
+    if variables.get("IDENTITY_ENDPOINT").is_none()
+        && let Some(url) = variables.get("MSI_ENDPOINT")
+    {
+        let minted = of_msi_endpoint(url, variables.get("MSI_SECRET"), resource, client_id).await?;
+        return Ok(HostToken::of_jwt(minted, "oid"));
+    }
+
     let secret = variables
         .get("IDENTITY_HEADER")
         .filter(|_| variables.get("IDENTITY_SERVER_THUMBPRINT").is_none());
@@ -68,6 +76,44 @@ pub(super) async fn token(
         access_token(&call.send(&url).await?)?,
         "oid",
     ))
+}
+
+/// Azure ML provides a secret with the endpoint. Cloud Shell provides none, and takes a form.
+async fn of_msi_endpoint(
+    url: &str,
+    secret: Option<&str>,
+    resource: &str,
+    client_id: Option<&str>,
+) -> Result<Minted, Failure> {
+    if let Some(secret) = secret {
+        let mut query = vec![("api-version", "2017-09-01"), ("resource", resource)];
+        query.extend(client_id.map(|id| ("clientid", id)));
+        let call = Call {
+            query: &query,
+            secret_header: Some(("secret", secret)),
+            ..Call::default()
+        };
+        return access_token(&call.send(url).await?);
+    }
+
+    if client_id.is_some() {
+        return Err(failed(
+            "MSI_ENDPOINT is that of Cloud Shell, which has no user-assigned identities",
+        ));
+    }
+    let body = url::form_urlencoded::Serializer::new(String::new())
+        .append_pair("resource", resource)
+        .finish();
+    let call = Call {
+        method: http::Method::POST,
+        headers: &[
+            ("metadata", "true"),
+            ("content-type", "application/x-www-form-urlencoded"),
+        ],
+        body: &body,
+        ..Call::default()
+    };
+    access_token(&call.send(url).await?)
 }
 
 async fn of_pod(

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use derive_more::Display;
 use evermint_core::credential::RefreshConfig;
-use evermint_core::identity::HOST_FAILURE;
+use evermint_core::mint::FailureKind;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use tokio::time::{Instant, timeout};
 
@@ -113,10 +113,11 @@ impl HostIdentity {
         }
         let name = workspace.map_or("", |workspace| workspace.as_str());
         let remedy = format!("start all replicas with --issuers-host-identity {name}");
-        Err(unsent(
-            format!("{HOST_FAILURE} is allowed for workspace {name}"),
-            &remedy,
-        ))
+        let cause = format!("no identity of the host is allowed for workspace {name}");
+        Err(Failure {
+            kind: FailureKind::HostIdentity,
+            ..unsent(cause, &remedy)
+        })
     }
 
     fn slot(&self, request: &HostRequest) -> Slot {
@@ -164,7 +165,11 @@ impl Attempt<'_> {
                     }
                     class => class,
                 },
-                cause: bounded(format!("{HOST_FAILURE} at {request}: {}", failure.cause)),
+                kind: FailureKind::HostIdentity,
+                cause: bounded(format!(
+                    "no identity of the host at {request}: {}",
+                    failure.cause
+                )),
                 remedy: format!(
                     "{}; outside of this cloud, use a key or --identity cluster",
                     request.remedy()

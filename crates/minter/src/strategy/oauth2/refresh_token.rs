@@ -11,6 +11,7 @@ use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
 use crate::context::{Attempt, Setup};
+use crate::login::account;
 use crate::login::code;
 use crate::material::{FieldError, MaterialField, StrategySchema};
 use crate::oauth::exchange::{ExchangeRequest, ask, exchange, tokens_of};
@@ -85,7 +86,17 @@ impl CredentialRefresher for OAuth2RefreshToken {
         let classifier = attempt.classifier(&first.redactor, first.proof);
         let (answer, is_other) = ask(attempt, &classifier, &first).await?;
         let failure = match tokens_of(attempt, &first, &answer, is_other).await {
-            Ok(tokens) => return Ok(tokens.renewing(REFRESH_TOKEN, old)),
+            Ok(tokens) => {
+                // For an imported grant, this is the only chance to learn its account.
+                let account = answer
+                    .body
+                    .as_ref()
+                    .and_then(|body| account::of(body, &first.redactor));
+                return Ok(Minted {
+                    account,
+                    ..tokens.renewing(REFRESH_TOKEN, old)
+                });
+            }
             Err(failure) => failure,
         };
         // An issuer that refuses the form of a request has not used the refresh token.

@@ -80,6 +80,7 @@ pub fn failure(class: FailureClass) -> Failure {
         class,
         cause: "it did not work".to_owned(),
         remedy: String::new(),
+        kind: Default::default(),
         retry_after_ms: None,
     }
 }

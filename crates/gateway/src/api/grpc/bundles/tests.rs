@@ -542,6 +542,7 @@ async fn a_failure_does_not_displace_a_value_that_still_works() {
             class: FailureClass::GrantRefused,
             cause: "the issuer said invalid_grant".to_owned(),
             remedy: "authorize again".to_owned(),
+            kind: Default::default(),
             retry_after_ms: None,
         },
     );
@@ -979,6 +980,7 @@ async fn the_environment_has_a_revision_of_its_own() {
                     class: FailureClass::Transient,
                     cause: "busy".to_owned(),
                     remedy: String::new(),
+                    kind: Default::default(),
                     retry_after_ms: None,
                 },
             )),

@@ -119,6 +119,8 @@ impl Services {
             tenant_settings: login.tenant_settings,
             app_name: connector.app_name.clone(),
             problems: problems.collect(),
+            change_pending: refresh.pending().is_some(),
+            rejected_change: last_rejection(refresh).unwrap_or_default(),
             token_url: config.token_url.clone(),
             revoke_url: config.revoke_url.clone(),
             public_material: config.material.clone(),
@@ -226,4 +228,13 @@ fn cause(refresh: &Refresh, date: UnixMs) -> String {
 pub(super) fn page_token(last: Option<&UserId>) -> String {
     last.map(|user| URL_SAFE_NO_PAD.encode(user.as_str()))
         .unwrap_or_default()
+}
+
+/// The cause of a connector's rejected change, unless a later one has been applied.
+fn last_rejection(template: &Refresh) -> Option<String> {
+    let rejected = template.rejected()?;
+    let applied = template.changes.as_ref()?.amended;
+    applied
+        .is_none_or(|(last, _)| last <= rejected.asked)
+        .then(|| rejected.cause.clone())
 }

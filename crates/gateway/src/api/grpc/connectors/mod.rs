@@ -19,7 +19,7 @@ use super::providers::{new_provider, values};
 use super::{Services, named, open, page};
 use crate::auth::caller::Call;
 use crate::error::Error;
-use crate::operations::commit::Effort;
+use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::connectors::links::LinkRequest;
 use crate::operations::login::address::web_address;
 use crate::operations::page::PageRequest;
@@ -35,7 +35,11 @@ impl Connectors for Services {
     ) -> Result<Response<v1::CreateConnectorResponse>, Status> {
         let (call, request) = open(request)?;
         let (subject, change) = new_connector(request)?;
-        let (connector, position) = self.change_connector(&call, &subject, change).await?;
+        let v1::UpdateConnectorResponse {
+            connector,
+            position,
+            ..
+        } = self.change_connector(&call, &subject, change).await?;
         Ok(Response::new(v1::CreateConnectorResponse {
             connector,
             position,
@@ -121,11 +125,9 @@ impl Connectors for Services {
             ..Change::default()
         };
         let subject = fields.finish(|| Some(Subject::new(workspace?, name?)))?;
-        let (connector, position) = self.change_connector(&call, &subject, change).await?;
-        Ok(Response::new(v1::UpdateConnectorResponse {
-            connector,
-            position,
-        }))
+        Ok(Response::new(
+            self.change_connector(&call, &subject, change).await?,
+        ))
     }
 
     async fn delete_connector(
@@ -332,20 +334,26 @@ impl Services {
         call: &Call,
         subject: &Subject,
         change: Change,
-    ) -> Result<(Option<v1::Connector>, u64), Error> {
+    ) -> Result<v1::UpdateConnectorResponse, Error> {
         let written = self
             .operations
-            .change(call, subject, change, Effort::new(false, true))
+            .change(
+                call,
+                subject,
+                change,
+                Verification::new(Probe::Never, Wait::Always),
+            )
             .await?;
         let stored = written
             .state
             .providers
             .get(&written.result.provider.id)
             .cloned();
-        Ok((
-            self.connectors(&written.state, stored.as_slice()).pop(),
-            written.position.0,
-        ))
+        Ok(v1::UpdateConnectorResponse {
+            connector: self.connectors(&written.state, stored.as_slice()).pop(),
+            position: written.position.0,
+            pending: written.result.is_pending,
+        })
     }
 }
 

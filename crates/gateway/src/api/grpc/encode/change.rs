@@ -6,6 +6,8 @@ use evermint_proto::v1;
 
 const ON_TRIAL: &str = "the grant that works stays until this configuration has minted";
 
+const PENDING: &str =
+    "a change is pending; the stored configuration stays in use until the new one has minted";
 const REJECTED: &str = "nothing is lost; correct the input, and repeat the command";
 
 const REMOVED: &str = "wait: the replica of the lost mint was removed, so the old refresh token is tried once more; if the issuer has replaced it, authorize again";
@@ -37,6 +39,10 @@ pub(crate) fn complete(
     {
         REMOVED.clone_into(&mut status.remedy);
     }
+    if status.change_pending && status.cause.is_empty() {
+        PENDING.clone_into(&mut status.cause);
+    }
+
     let Some(rejected) = refresh.rejected() else {
         return status;
     };

@@ -278,6 +278,8 @@ pub(crate) fn refresh(
         not_before_ms: config.timing.not_before_ms,
         max_lifetime_ms: config.timing.max_lifetime_ms,
         on_trial: false,
+        change_pending: refresh.pending().is_some(),
+        cause_kind: health.kind().as_str().to_owned(),
         rejected_change: None,
     };
     replay::warn(state, catalog, credential, &mut status);
@@ -297,6 +299,10 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
         ..Default::default()
     };
     match &revocation.stage {
+        Stage::Open(work) if work.is_deferred => {
+            encoded.set_state(Stated::Open);
+            encoded.cause.clone_from(&work.cause);
+        }
         Stage::Open(work) if work.is_held => {
             encoded.set_state(Stated::Open);
             "a later login has replaced it; the two are revoked together"

@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use super::providers::expiry;
 use super::{Services, duration, encode, open};
 use crate::error::Error;
-use crate::operations::commit::Effort;
+use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::plan::change::{Change, Mode, Subject};
 use crate::operations::refresh::dry_run::{DryRun, DryRunOutcome, DryRunStep};
 use crate::operations::refresh::refreshes::{CredentialName, RotateRequest, RotationOutcome};
@@ -58,7 +58,12 @@ impl Refreshes for Services {
         };
         let written = self
             .operations
-            .change(&call, &subject, change, Effort::new(false, false))
+            .change(
+                &call,
+                &subject,
+                change,
+                Verification::new(Probe::Never, Wait::ForEdits),
+            )
             .await?;
         Ok(Response::new(v1::ConfigureRefreshResponse {
             status: self.registered(&written).1.pop(),
@@ -337,6 +342,7 @@ pub(super) fn refresh_request(
     }
     let ends = ends.into_iter().map(|(name, end)| (name, UnixMs(end)));
     RefreshRequest {
+        kept: Default::default(),
         outputs: outputs(fields, key.as_ref(), &request.outputs),
         token_url: request.token_url,
         revoke_url: request.revoke_url,

@@ -143,7 +143,26 @@ fn exported(
         set: stored.set().to_owned(),
         has_grant,
         resource: Some(resource),
+        warnings: Vec::from_iter(lost_subject(state, stored)),
     })
+}
+
+/// A renamed provider keeps the subject of its assertions. A declaration cannot, because only the cluster sets subjects.
+fn lost_subject(state: &State, stored: Stored<'_>) -> Option<String> {
+    let Stored::Provider(provider) = stored else {
+        return None;
+    };
+    let subject = state
+        .credentials_of(provider)
+        .find_map(|credential| credential.refresh.as_ref()?.config.cluster_subject())?;
+    if subject.provider == provider.name {
+        return None;
+    }
+
+    let (name, former) = (&provider.name, &subject.provider);
+    Some(format!(
+        "provider {name} was renamed and still has the subject {subject}; to keep that subject in another cluster, create it there as {former} and rename it, or else update its trust"
+    ))
 }
 
 fn provider(
@@ -241,11 +260,9 @@ fn refresh(
         .as_ref()?
         .material
         .contains_key(REFRESH_TOKEN)
-        && !request.secrets.contains_key(USER_FILE)
+        && !request.kept.contains(USER_FILE)
     {
-        request
-            .secrets
-            .insert(REFRESH_TOKEN.to_owned(), Secret::from(""));
+        request.kept.insert(REFRESH_TOKEN.to_owned());
     }
     let (outputs, ends) = (
         request.outputs.into_iter(),
@@ -259,8 +276,8 @@ fn refresh(
         scopes: request.scopes,
         material: request.material,
         secret_material: request
-            .secrets
-            .into_keys()
+            .kept
+            .into_iter()
             .map(|name| (name, String::new()))
             .collect(),
         replay: request.replay.map(encode::replay),

@@ -26,12 +26,13 @@ use crate::auth::caller::Call;
 use crate::auth::policy;
 use crate::auth::roles::Role;
 use crate::error::{self, Error};
-use crate::operations::commit::Effort;
-use crate::operations::plan::change::{Change, Mode, Subject};
+use crate::operations::commit::{PENDING, Probe, Verification, Wait};
+use crate::operations::plan::change::{Change, Subject};
 use crate::operations::plan::diff::Changes;
 use crate::operations::profiles::ProfileText;
 use crate::operations::resources::Stored;
 use crate::operations::resources::sets::Set;
+use crate::reason::Reason;
 use crate::validate::RequestValidator;
 
 /// Objects in one request.
@@ -64,6 +65,11 @@ impl Resources for Services {
             true => self.operations.on_copy(),
             false => self.operations.for_set(request.set.clone()),
         });
+        let probe = if request.check {
+            Probe::First
+        } else {
+            Probe::ForSettings
+        };
         let run = Run {
             services: &Self { operations },
             call: &call,
@@ -72,7 +78,7 @@ impl Resources for Services {
                 name: request.set,
                 adopts: request.adopt,
             },
-            effort: Effort::new(request.check, true),
+            verification: Verification::new(probe, Wait::Always).after_catching_up(),
         };
         let mut results = vec![v1::ResourceResult::default(); request.resources.len()];
         let mut stages: [Vec<_>; 3] = Default::default();
@@ -176,7 +182,7 @@ struct Run<'a> {
     call: &'a Call,
     workspace: &'a Workspace,
     set: &'a Set,
-    effort: Effort,
+    verification: Verification,
 }
 
 impl Run<'_> {
@@ -244,8 +250,10 @@ impl Run<'_> {
         self,
         decoded: Result<(Subject, Change), Error>,
     ) -> Result<v1::ResourceResult, Status> {
-        let (operations, (subject, mut change)) = (&self.services.operations, decoded?);
-        change.mode = Mode::Declare;
+        let operations = &self.services.operations;
+        let (subject, change) = decoded?;
+        let change = change.into_declaration();
+
         let mut changes = Changes::default();
         let adoption = {
             let state = operations.replica.latest();
@@ -256,9 +264,19 @@ impl Run<'_> {
                 .transpose()?
         };
         let planned = operations
-            .change(self.call, &subject, change, self.effort)
+            .change(self.call, &subject, change, self.verification)
             .await?
             .result;
+
+        // Later objects may rely on a provider's new settings, so its caller has to try again.
+        if planned.is_pending && planned.provider.is_plain() {
+            let status = error::new(Reason::OutcomeUnknown, PENDING).into();
+            return Ok(v1::ResourceResult {
+                pending: true,
+                ..failed(&status)
+            });
+        }
+
         if let Some(adoption) = adoption.flatten() {
             operations.adopt(self.call, &self.scope(), adoption).await?;
         }
@@ -278,6 +296,7 @@ impl Run<'_> {
         });
         Ok(v1::ResourceResult {
             grant_hashes: hashes.collect(),
+            pending: planned.is_pending,
             ..result(planned.is_new, changes)
         })
     }

@@ -193,7 +193,14 @@ impl Declared for v1::DeclaredSandbox {
         json!({ "providers": providers, "restrictions": restricted })
     }
 
-    fn describe(&self, _: &Self, changes: &mut Changes) {
+    fn describe(&self, stored: &Self, changes: &mut Changes) {
+        // Rules without an access level allow only their own requests, so any level adds to them.
+        for old in &stored.attachments {
+            if old.access.is_empty() && !old.rules.is_empty() {
+                changes.mark_wider(&format!("restrictions.{}.access", old.provider));
+            }
+        }
+
         // The restrictions of a provider that is detached end with its token.
         for change in changes
             .fields
@@ -225,7 +232,7 @@ impl Declared for v1::DeclaredSandbox {
             if let Some((provider, (Stored::Sandbox(sandbox), written))) =
                 provider.zip(to.stored::<Self>(&state, &self.name))
                 && let Some(cause) = operations
-                    .refused_narrowing(sandbox.id, provider.id, to.effort.until)
+                    .refused_narrowing(sandbox.id, provider.id, to.verification.until)
                     .await
             {
                 if let Some(stored) = stored {
@@ -241,6 +248,15 @@ impl Declared for v1::DeclaredSandbox {
                     provider.name
                 );
                 return Err(error::new(Reason::FailedPrecondition, message).into());
+            }
+
+            if let Some((provider, (Stored::Sandbox(sandbox), _))) =
+                provider.zip(to.stored::<Self>(&state, &self.name))
+            {
+                let narrowed = sandbox.attachment(provider.id).narrowed;
+                operations
+                    .check_grant_is_whole(provider, narrowed.as_ref(), to.verification.until)
+                    .await?;
             }
         }
         Ok(())

@@ -1,0 +1,157 @@
+//! Changes of a connector's OAuth client.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::amendment::{Amendment, QUEUE_MAX};
+use crate::apply::Tx;
+use crate::apply::provider::check_count;
+use crate::command::{
+    AmendConnector, Done, NewRefresh, Outcome, Refusal, Rollout, UpdateConnector,
+};
+use crate::id::CredentialId;
+
+impl Tx<'_> {
+    pub(crate) fn amend_connector(&mut self, command: &AmendConnector) -> Outcome {
+        // The steps below write before the last check, and a refused command must change nothing.
+        self.rehearse(|tx| tx.replace_client(command))?;
+        let Rollout::TestedBy(testers) = &command.rollout else {
+            return self.replace_client(command);
+        };
+
+        let update = &command.update;
+        let connector = self.connector(update.id)?;
+        let mut template = self.sole_credential(&connector)?;
+        check_count(
+            "pending changes",
+            template.amendments().len() + 1,
+            QUEUE_MAX,
+        )?;
+
+        let NewRefresh {
+            config,
+            mut material,
+        } = update.template.clone().ok_or(Refusal::NoRefresh)?;
+        material.retain(|name, _| command.changed.contains(name));
+        let mut removed = command.changed.clone();
+        removed.retain(|name| !material.contains_key(name));
+
+        let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        let pending = refresh
+            .change_at(self.stamp.position)
+            .pending
+            .get_or_insert_default();
+        pending.testers.clone_from(testers);
+        pending.attempts = 0;
+        pending.refusal = None;
+        pending.queue.push(Amendment {
+            asked: self.stamp.position,
+            by: self.by.cloned(),
+            config,
+            material,
+            removed,
+            settings: Some((update.config.clone(), update.connector.clone())),
+        });
+
+        let holder = template.id.clone();
+        let name = format!("{}/{}", connector.workspace, connector.name);
+        self.put_credential(template);
+        self.audit_change("amend-refresh", &holder);
+
+        // Stopped connections cannot test anything, so this part does not wait.
+        if update.resume {
+            self.audit_change("resume-connector", &name);
+            self.reschedule_connections(update, false);
+        }
+        self.wake_tester(&holder);
+        Ok(Done::Version(connector.version))
+    }
+
+    /// Applies a changed client without a test.
+    fn replace_client(&mut self, command: &AmendConnector) -> Outcome {
+        let update = &command.update;
+        let mut template = self.sole_credential(&self.connector(update.id)?)?;
+        let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        self.cancel_amendments(refresh);
+        refresh.change_at(self.stamp.position).rejected = None;
+
+        // This is the only case in which the client id may change while there are connections.
+        if command.rollout == Rollout::Registered
+            && let Some(new) = &update.template
+            && new.config.token_url == refresh.config.token_url
+        {
+            refresh.config = new.config.clone().interned();
+        }
+
+        self.put_credential(template);
+        self.write_connector(update)
+    }
+
+    /// Gives all users an amendment that has minted.
+    pub(crate) fn apply_connector_amendment(
+        &mut self,
+        holder: &CredentialId,
+        amendment: &Amendment,
+    ) -> Option<()> {
+        // Later amendments were planned without this one, and must not take it back.
+        let stored = self.stored_as_amendment(holder)?;
+        self.update_pending(holder, |pending| {
+            for later in &mut pending.queue {
+                let mut merged = amendment.clone();
+                merged.merge(&stored, later);
+                later.config = merged.config;
+                later.settings = merged.settings;
+            }
+        });
+
+        let mut refresh = self.credential(holder).ok()?.refresh?;
+        amendment.apply_to(&mut refresh);
+        let (config, connector) = amendment.settings.clone()?;
+        let update = UpdateConnector {
+            id: holder.provider,
+            expected_version: self.state.providers.get(&holder.provider)?.version,
+            config,
+            connector,
+            template: Some(NewRefresh {
+                config: amendment.config.clone(),
+                material: refresh.material.into(),
+            }),
+            resume: false,
+        };
+
+        // The audit trail names the operator who asked for the change.
+        let mut tx = Tx {
+            state: self.state,
+            stamp: self.stamp,
+            by: amendment.by.as_ref(),
+            touched: BTreeSet::new(),
+        };
+        let outcome = tx.write_connector(&update);
+        self.touched.extend(tx.touched);
+
+        if let Err(refusal) = outcome {
+            let mut template = self.credential(holder).ok()?;
+            let cause =
+                format!("the issuer accepted it, but it conflicts with a later change: {refusal}");
+            self.reject(template.refresh.as_mut()?, amendment.asked, cause);
+            self.put_credential(template);
+        }
+        Some(())
+    }
+
+    /// The amendment that would leave a connector as it is, as one side of a merge.
+    pub(super) fn stored_as_amendment(&self, holder: &CredentialId) -> Option<Amendment> {
+        let provider = self.state.providers.get(&holder.provider)?;
+        let refresh = self.state.credentials.get(holder)?.refresh.as_ref()?;
+        Some(Amendment {
+            asked: refresh.revision(),
+            by: None,
+            config: refresh.config.as_ref().clone(),
+            material: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            settings: Some((
+                provider.config.clone(),
+                provider.connector.as_deref()?.clone(),
+            )),
+        })
+    }
+}

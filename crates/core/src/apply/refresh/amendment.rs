@@ -1,0 +1,356 @@
+//! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
+
+use crate::amendment::{Amendment, Pending};
+use crate::apply::Tx;
+use crate::apply::refresh::change::TrialEnd;
+use crate::apply::refresh::make_due;
+use crate::audit::MintEnd;
+use crate::change::TRIES_MAX;
+use crate::command::{AmendRefresh, Done, Outcome, Refusal};
+use crate::credential::{Credential, Phase, Reason, Refresh, Settled, Ticket, TicketEnd};
+use crate::id::{CredentialId, TicketId};
+use crate::mint::{Failure, FailureClass, FailureKind, SealedMint};
+use crate::shared_grant::GrantToken;
+use crate::spent::REFRESH_TOKEN;
+use crate::time::UnixMs;
+
+impl Tx<'_> {
+    /// Stores a provider's amendment in place of an earlier one, and schedules its test.
+    pub(super) fn stage_amendment(&mut self, refresh: &mut Refresh, command: &AmendRefresh) {
+        self.cancel_amendments(refresh);
+
+        let mut removed = command.removed.clone();
+        removed.remove(REFRESH_TOKEN);
+        let amendment = Amendment {
+            asked: self.stamp.position,
+            by: self.by.cloned(),
+            config: command.config.clone(),
+            material: command.material.clone(),
+            removed,
+            settings: None,
+        };
+
+        let is_healthy = refresh.failures == 0 && !refresh.health.is_final;
+        let pending = Pending {
+            queue: vec![amendment],
+            testers: vec![command.credential.provider],
+            former_due: is_healthy.then_some((refresh.due_at, refresh.due_reason)),
+            ..Pending::default()
+        };
+        let changes = refresh.change_at(self.stamp.position);
+        changes.rejected = None;
+        changes.pending = Some(Box::new(pending));
+
+        if !refresh.is_restored() {
+            make_due(refresh, self.stamp.at);
+        }
+    }
+
+    /// Discards the pending amendments, because a newer change supersedes them.
+    pub(crate) fn cancel_amendments(&mut self, refresh: &mut Refresh) {
+        if let Some(changes) = &mut refresh.changes
+            && changes.pending.take().is_some()
+        {
+            changes.waiting = None;
+            self.require_log_purge();
+        }
+    }
+
+    /// Decides whether the ticket that was just granted uses an amendment.
+    pub(crate) fn assign_amendment(&mut self, id: &CredentialId) -> Option<()> {
+        let credential = self.state.credentials.get(id)?;
+        let holder = credential.client_holder();
+        let pending = self.state.pending_of(&holder)?;
+        if !self.shares_client(credential) {
+            return None;
+        }
+
+        let asked = pending.queue.first()?.asked;
+        let is_tester = self.is_tester(credential);
+        let uses_amendment = pending.is_needed || (is_tester && pending.attempts.is_multiple_of(2));
+        if is_tester {
+            self.update_pending(&holder, |pending| pending.attempts += 1);
+        }
+
+        let mut credential = self.credential(id).ok()?;
+        if uses_amendment && let Phase::Ticketed(ticket) = &mut credential.phase {
+            ticket.amendment = Some(asked);
+            self.put_credential(credential);
+        }
+        Some(())
+    }
+
+    /// Draws the conclusion from a mint that is about to be committed.
+    pub(crate) fn judge_success(
+        &mut self,
+        id: &CredentialId,
+        ticket: TicketId,
+        mint: &SealedMint,
+    ) -> Option<()> {
+        let credential = self.state.credentials.get(id)?;
+        let holder = credential.client_holder();
+        let pending = self.state.pending_of(&holder)?;
+        let ticket = own_ticket(credential, ticket)?;
+
+        // A user without a refresh token is served the token of the login, and the issuer is not asked.
+        let token = mint.granted.as_ref().and_then(|granted| granted.token);
+        let is_login = credential.refresh_of(ticket.epoch)?.is_logging_in();
+        if credential.is_connection() && !is_login && matches!(token, Some(GrantToken::Access(_))) {
+            return self.update_pending(&holder, |pending| {
+                pending.testers.retain(|tester| *tester != id.provider)
+            });
+        }
+
+        if ticket.amendment == Some(pending.queue.first()?.asked) {
+            return self.accept_amendment(&holder);
+        }
+        if !self.is_tester(credential) || pending.attempts == 0 {
+            return None;
+        }
+
+        // The stored material works for the same grant, so the amendment is to blame for its failure.
+        match pending.refusal.clone() {
+            Some(refusal) => self.reject_amendment(&holder, refusal.cause),
+            None if pending.misses + 1 >= TRIES_MAX => {
+                let cause = "the issuer keeps failing with the new material, although the stored material works";
+                self.reject_amendment(&holder, cause.to_owned())
+            }
+            None => self.update_pending(&holder, |pending| pending.misses += 1),
+        }
+    }
+
+    /// Draws the conclusion from a failed mint. If other material may still work, the failure does not count, and this
+    /// returns the time and the reason of the next mint.
+    pub(crate) fn judge_failure(
+        &mut self,
+        id: &CredentialId,
+        ticket: TicketId,
+        failure: &Failure,
+    ) -> Option<(UnixMs, Reason)> {
+        let credential = self.state.credentials.get(id)?.clone();
+        if !failure.class.is_refusal()
+            || credential.ticket().is_none()
+            || !self.shares_client(&credential)
+        {
+            return None;
+        }
+        let ticket = own_ticket(&credential, ticket)?;
+        let holder = credential.client_holder();
+        let client = self.state.credentials.get(&holder)?.refresh.as_ref()?;
+        let again = Some((self.stamp.at, Reason::Rotate));
+
+        // Another user's mint may have decided while this request was in flight.
+        let tested = client.pending().and_then(|pending| pending.queue.first());
+        let is_outdated = match ticket.amendment {
+            Some(asked) => tested.is_none_or(|tested| tested.asked != asked),
+            None => {
+                credential.is_connection()
+                    && client
+                        .changes
+                        .as_ref()?
+                        .amended
+                        .is_some_and(|(_, at)| ticket.granted_at <= at)
+            }
+        };
+        if is_outdated {
+            return again;
+        }
+
+        // One user's refusal says nothing about a connector if it may be due to that user's grant or tenant.
+        let pending = client.pending()?.clone();
+        let is_same_tenant =
+            credential.refresh_of(ticket.epoch)?.config.token_url == client.config.token_url;
+        let blames_client = !credential.is_connection()
+            || (failure.kind == FailureKind::InvalidClient && is_same_tenant);
+        let used_amendment = ticket.amendment.is_some();
+
+        if blames_client && used_amendment {
+            self.reject_amendment(&holder, failure.cause.clone());
+            let is_undisturbed = pending.attempts == 1;
+            return if is_undisturbed {
+                pending.former_due.or(again)
+            } else {
+                again
+            };
+        }
+        if blames_client {
+            self.update_pending(&holder, |pending| pending.is_needed = true);
+            return again;
+        }
+        if !self.is_tester(&credential) {
+            return None;
+        }
+
+        match pending.refusal {
+            _ if used_amendment && pending.is_needed => self.dismiss_tester(&credential, failure),
+            Some(refusal) if !used_amendment => self.dismiss_tester(&credential, &refusal),
+            _ => {
+                self.update_pending(&holder, |pending| {
+                    pending.refusal = used_amendment.then(|| failure.clone())
+                });
+                return again;
+            }
+        }
+        None
+    }
+
+    /// Settles a refused ticket without changing the credential's status.
+    pub(crate) fn excuse_failure(
+        &mut self,
+        id: &CredentialId,
+        failure: &Failure,
+        due: (UnixMs, Reason),
+    ) -> Outcome {
+        let mut credential = self.credential(id)?;
+        if credential.is_on_trial() {
+            return self.end_trial_mint(credential, &TrialEnd::Excused(failure));
+        }
+
+        let ticket = credential
+            .ticket()
+            .cloned()
+            .ok_or(Refusal::TicketNotCurrent)?;
+        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+        if refresh.due_reason != Reason::Rotate {
+            (refresh.due_at, refresh.due_reason) = due;
+        }
+
+        credential.phase = Phase::Idle;
+        credential.settled = Some(Settled {
+            ticket: ticket.id,
+            end: TicketEnd::Failed,
+        });
+        self.put_credential(credential);
+        self.audit_mint(id, &ticket, MintEnd::Failed(failure.cause.clone()));
+        Ok(Done::Settled)
+    }
+
+    /// Makes the tester due, unless a restore forbids sending its refresh token.
+    pub(crate) fn wake_tester(&mut self, holder: &CredentialId) -> Option<()> {
+        let mut tester = Credential::clone(self.state.tester_of(holder)?);
+        let refresh = tester
+            .refresh
+            .as_mut()
+            .filter(|refresh| !refresh.is_restored())?;
+        make_due(refresh, self.stamp.at);
+        refresh.is_wanted = refresh.connector().is_some();
+        self.put_credential(tester);
+        Some(())
+    }
+
+    /// Continues a test that a committed mint has left undecided.
+    pub(crate) fn continue_test(&mut self, id: &CredentialId) -> Option<()> {
+        let holder = self.state.credentials.get(id)?.client_holder();
+        let tester = self.state.tester_of(&holder)?;
+        let is_resting = tester.phase == Phase::Idle && tester.refresh.as_ref()?.failures == 0;
+        if is_resting {
+            self.wake_tester(&holder)
+        } else {
+            None
+        }
+    }
+
+    pub(crate) fn update_pending(
+        &mut self,
+        holder: &CredentialId,
+        update: impl FnOnce(&mut Pending),
+    ) -> Option<()> {
+        let mut credential = self.credential(holder).ok()?;
+        update(credential.refresh.as_mut()?.pending_mut()?);
+        self.put_credential(credential);
+        Some(())
+    }
+
+    fn is_tester(&self, credential: &Credential) -> bool {
+        let tester = self.state.tester_of(&credential.client_holder());
+        !credential.is_on_trial() && tester.is_some_and(|tester| tester.id == credential.id)
+    }
+
+    /// False for a connection whose connector has registered another client since its login.
+    fn shares_client(&self, credential: &Credential) -> bool {
+        credential.is_on_trial() || !self.state.has_former_client(credential)
+    }
+
+    /// Passes the test on, because this user's grant works neither with the amendment nor without it.
+    fn dismiss_tester(&mut self, tester: &Credential, refusal: &Failure) {
+        let holder = tester.client_holder();
+        self.update_pending(&holder, |pending| {
+            pending
+                .testers
+                .retain(|provider| *provider != tester.id.provider);
+            pending.attempts = 0;
+            pending.refusal = None;
+        });
+        if self.state.tester_of(&holder).is_some() {
+            self.wake_tester(&holder);
+            return;
+        }
+
+        let has_working_user = self
+            .state
+            .connections_of(holder.provider, "")
+            .filter_map(|connection| self.state.sole_credential(connection))
+            .any(|other| other.id != tester.id && other.has_working_grant());
+        if refusal.class == FailureClass::GrantRefused && !has_working_user {
+            // The issuer did not object to the client, and nobody is left to cut off.
+            self.accept_amendment(&holder);
+        } else {
+            self.reject_amendment(&holder, refusal.cause.clone());
+        }
+    }
+
+    fn accept_amendment(&mut self, holder: &CredentialId) -> Option<()> {
+        let mut credential = self.credential(holder).ok()?;
+        let refresh = credential.refresh.as_mut()?;
+        refresh.pending_mut()?.is_needed = false;
+        let amendment = take_first(refresh)?;
+        refresh.change_at(self.stamp.position).amended = Some((amendment.asked, self.stamp.at));
+        self.require_log_purge();
+
+        if amendment.settings.is_some() {
+            self.put_credential(credential);
+            return self.apply_connector_amendment(holder, &amendment);
+        }
+        amendment.apply_to(refresh);
+        self.put_credential(credential);
+        Some(())
+    }
+
+    fn reject_amendment(&mut self, holder: &CredentialId, cause: String) -> Option<()> {
+        let mut credential = self.credential(holder).ok()?;
+        let refresh = credential.refresh.as_mut()?;
+        let asked = take_first(refresh)?.asked;
+        self.reject(refresh, asked, cause);
+        self.put_credential(credential);
+        Some(())
+    }
+}
+
+/// The credential's open ticket, if it has this id, is still valid, and was not lent to a derived credential.
+fn own_ticket(credential: &Credential, id: TicketId) -> Option<&Ticket> {
+    credential.open_ticket().filter(|ticket| {
+        ticket.id == id && ticket.derived.is_none() && credential.refresh_of(ticket.epoch).is_some()
+    })
+}
+
+/// Removes the amendment that was under test, and starts the test of the next one.
+fn take_first(refresh: &mut Refresh) -> Option<Amendment> {
+    let changes = refresh.changes.as_mut()?;
+    let Pending {
+        queue,
+        testers,
+        is_needed,
+        ..
+    } = *changes.pending.take()?;
+    let (first, rest) = queue.split_first()?;
+
+    if !rest.is_empty() {
+        changes.pending = Some(Box::new(Pending {
+            queue: rest.to_vec(),
+            testers,
+            is_needed,
+            ..Pending::default()
+        }));
+    }
+    Some(first.clone())
+}

@@ -1,0 +1,161 @@
+//! Changes of an OAuth client or its request that have not minted yet (guarantee G13).
+//!
+//! An amendment is stored beside the working configuration, and only a mint whose ticket names it sends its secrets. A
+//! provider tests its own amendment. A connector's amendments are stored in its template, and a user's connection tests them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::audit::Origin;
+use crate::connector::Connector;
+use crate::credential::{Credential, Reason, Refresh, RefreshConfig};
+use crate::id::{CredentialId, Position, ProviderId};
+use crate::merge::{merge_map, merge_value};
+use crate::mint::Failure;
+use crate::secret::Sealed;
+use crate::state::State;
+use crate::time::UnixMs;
+
+/// Most pending amendments of one connector.
+pub const QUEUE_MAX: usize = 8;
+
+/// The pending amendments of one refresh, and the progress of their test.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pending {
+    /// The oldest is tested first. A provider has only one.
+    pub queue: Vec<Amendment>,
+    /// The providers or connections whose mints may run the test, in order of preference.
+    pub testers: Vec<ProviderId>,
+    /// The tickets of the current tester. They alternate between the amendment and the stored material, so that
+    /// neither can keep the other from minting.
+    pub attempts: u32,
+    /// How often the stored material has minted after the amendment failed without a clear refusal.
+    pub misses: u32,
+    /// A refusal that may be due to the tester's own grant. A mint with the stored material tells.
+    pub refusal: Option<Failure>,
+    /// Whether the issuer refuses the stored material. All mints use the amendment then.
+    pub is_needed: bool,
+    /// The schedule to which a healthy provider returns if its amendment is rejected.
+    pub former_due: Option<(UnixMs, Reason)>,
+}
+
+/// One change that applies when it has minted.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Amendment {
+    /// The position of the request, which identifies the amendment.
+    pub asked: Position,
+    /// The caller, for the audit trail.
+    pub by: Option<Origin>,
+    /// The complete configuration.
+    pub config: RefreshConfig,
+    /// The secrets that it adds or replaces.
+    pub material: BTreeMap<String, Sealed>,
+    /// The names of the secrets that it removes.
+    pub removed: BTreeSet<String>,
+    /// The complete settings, if it changes a connector.
+    pub settings: Option<(BTreeMap<String, String>, Connector)>,
+}
+
+impl Amendment {
+    /// Writes the configuration and the secrets into a refresh.
+    pub fn apply_to(&self, refresh: &mut Refresh) {
+        refresh.config = self.config.clone().interned();
+        refresh
+            .material
+            .retain(|name, _| !self.removed.contains(name));
+        refresh.material.extend(self.material.clone());
+        refresh
+            .learned_expiries
+            .retain(|name, _| !self.material.contains_key(name));
+    }
+
+    /// Takes over each public field that differs between `from` and `to`: a three-way merge in which `to` wins.
+    pub(crate) fn merge(&mut self, from: &Self, to: &Self) {
+        merge_map(
+            &mut self.config.material,
+            &from.config.material,
+            &to.config.material,
+        );
+        if from.config.with_timing_of(&to.config) != from.config {
+            self.config = self.config.with_timing_of(&to.config);
+        }
+        merge_value(
+            &mut self.config.scopes,
+            &from.config.scopes,
+            &to.config.scopes,
+        );
+        merge_value(
+            &mut self.config.fixed_urls,
+            &from.config.fixed_urls,
+            &to.config.fixed_urls,
+        );
+
+        if let (Some(own), Some(from), Some(to)) =
+            (&mut self.settings, &from.settings, &to.settings)
+        {
+            merge_map(&mut own.0, &from.0, &to.0);
+            own.1.merge(&from.1, &to.1);
+        }
+    }
+}
+
+impl Refresh {
+    /// Its amendments that have not minted yet.
+    pub fn pending(&self) -> Option<&Pending> {
+        self.changes.as_ref()?.pending.as_deref()
+    }
+
+    pub(crate) fn pending_mut(&mut self) -> Option<&mut Pending> {
+        self.changes.as_mut()?.pending.as_deref_mut()
+    }
+}
+
+impl Credential {
+    /// Its pending amendments, oldest first.
+    pub fn amendments(&self) -> &[Amendment] {
+        let pending = self.refresh.as_ref().and_then(Refresh::pending);
+        pending.map_or(&[], |pending| &pending.queue)
+    }
+
+    /// The credential as it would be after the amendment at `asked`. `None` if that is no longer pending.
+    pub fn amended(&self, asked: Position) -> Option<Self> {
+        let amendment = self
+            .amendments()
+            .iter()
+            .find(|amendment| amendment.asked == asked)?;
+        let mut amended = self.clone();
+        amendment.apply_to(amended.refresh.as_mut()?);
+        Some(amended)
+    }
+
+    /// The credential that stores its OAuth client: the connector's template for a connection, and otherwise itself.
+    pub fn client_holder(&self) -> CredentialId {
+        CredentialId {
+            provider: self.connector().unwrap_or(self.id.provider),
+            key: self.id.key.clone(),
+        }
+    }
+}
+
+impl State {
+    /// The pending amendments that are stored in `holder`.
+    pub fn pending_of(&self, holder: &CredentialId) -> Option<&Pending> {
+        self.credentials.get(holder)?.refresh.as_ref()?.pending()
+    }
+
+    /// The credential whose mints test the amendments in `holder`.
+    pub fn tester_of(&self, holder: &CredentialId) -> Option<&Arc<Credential>> {
+        self.pending_of(holder)?
+            .testers
+            .iter()
+            .find_map(|provider| {
+                let tester = self.credentials.get(&CredentialId {
+                    provider: *provider,
+                    key: holder.key.clone(),
+                })?;
+                (!tester.is_connection() || tester.has_working_grant()).then_some(tester)
+            })
+    }
+}

@@ -1,0 +1,35 @@
+//! The causes that releases before 0.1.4 identify by their text.
+//!
+//! These texts are part of the stored format. Old log entries have to produce the same state on every replica, so they
+//! must not be reworded. This is the only module that interprets them.
+
+use crate::mint::{Failure, FailureKind};
+
+/// The status of a refresh that a restore has stopped.
+pub(crate) const RESTORED: &str = "the cluster was restored from a saved state, and this single-use refresh token may have been used since";
+
+/// The status of an OAuth app that has no grant yet.
+pub const NO_LOGIN: &str = "it waits for its first login";
+
+/// The status of a token that APIs reject and that no mint replaces.
+pub(crate) const REFUSED_BY_API: &str =
+    "an API keeps refusing the token, and the login gave no refresh token";
+
+/// The kind of a status that was stored or sent without one.
+pub fn of_status(cause: &str) -> FailureKind {
+    match cause {
+        RESTORED => FailureKind::Restored,
+        NO_LOGIN => FailureKind::NoLogin,
+        REFUSED_BY_API => FailureKind::RefusedByApi,
+        _ => FailureKind::Other,
+    }
+}
+
+/// The kind of a failure in a log entry from below feature level 5.
+pub(crate) fn of_failure(failure: &Failure) -> FailureKind {
+    if failure.cause.contains("invalid_scope") {
+        FailureKind::InvalidScope
+    } else {
+        FailureKind::Other
+    }
+}
