@@ -12,6 +12,7 @@ use evermint_proto::replica::v1 as wire;
 use evermint_protocol::progress::{DiskWatch, Impairment, STALL};
 use evermint_protocol::reader::Freshness;
 use evermint_protocol::voters::{RegisteredReplicas, VoterHealth};
+use evermint_runtime::{Defect, has_defect};
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ReadPolicy, ServerState};
 use tokio::sync::{Notify, watch};
@@ -418,6 +419,10 @@ impl Local {
 
     /// What keeps this replica from making progress.
     pub(crate) fn impairment(&self) -> Option<Impairment> {
+        if has_defect(Defect::HeartbeatsAreHealth) {
+            return None;
+        }
+
         let disk = lock(&self.disk).impairment(self.clock.mono());
         match disk {
             Some(Impairment::DiskHangs | Impairment::DiskFull) => disk,

@@ -30,6 +30,8 @@ pub enum Defect {
     FollowsAnyHistory,
     /// One replica with another history or state is enough to stop a replica.
     StopsWithoutMajority,
+    /// A replica counts as healthy as long as it sends heartbeats.
+    HeartbeatsAreHealth,
     /// A replica applies a log entry differently from the others.
     MisappliesEntry,
 }

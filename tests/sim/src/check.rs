@@ -344,20 +344,6 @@ impl World {
         }
     }
 
-    /// A limit of G7: a right clock of which the leader in `slot` has only delayed readings looks behind, and can form a
-    /// majority with one that was set back. That excuses a late `stamp`, up to the delay.
-    pub(crate) fn note_delayed_walls(&mut self, slot: Slot, stamp: UnixMs) {
-        let delays = self.replicas[slot].wall_delays.iter();
-        let of_right_clocks = delays.filter(|(from, _)| !self.set.contains(from));
-        let delay = of_right_clocks.map(|(_, delay)| *delay).max();
-        let late = UnixMs(EPOCH + self.now).since(stamp);
-        let excused = late.min(delay.unwrap_or_default());
-        if !self.set.is_empty() && excused > self.wall_delay.max(CLOCK_ERROR) {
-            self.wall_delay = excused;
-            self.coverage.note("stamps that delayed readings put back");
-        }
-    }
-
     /// G7: a replica that serves bundles does not use an old time, as long as most wall clocks are right.
     pub(crate) fn check_clock(&mut self, slot: Slot, staleness: Duration) {
         if self.most_walls_set {
@@ -374,7 +360,7 @@ impl World {
         // as its slow clock made it. Clocks are at most 4 % slow.
         let replica = &self.replicas[slot];
         let drift = Duration::from_millis((self.now - replica.clock_right_at) / 25);
-        let bound = staleness + staleness / 100 + CLOCK_ERROR + drift + self.wall_delay;
+        let bound = staleness + staleness / 100 + CLOCK_ERROR + drift;
         if late > bound {
             return self.broken(
                 "G7",
@@ -437,17 +423,22 @@ impl World {
             + 4 * s.backoff_cap_ms
             + self.config.lost_after
             + 60_000;
-        // The backoff of revocations and events grows with the time for which they have failed.
+
+        // Only revocations and events get more time, because their backoff grows with the time for which they have failed.
+        // Each can wait about as long as the faults lasted, and the event of a revocation follows the revocation.
         let backoff = if self.consensus.state().has(Feature::LastingRevocations) {
             2 * self.config.duration
         } else {
             0
         };
-        let late = self.now > healed.at + bound + backoff;
-        let open = self
-            .unsettled()
-            .or_else(|| self.unsettled_user())
-            .or_else(|| self.undelivered());
+        let unsettled = self.unsettled().or_else(|| self.unsettled_user());
+        let bound = if unsettled.is_some() {
+            bound
+        } else {
+            bound + backoff
+        };
+        let late = self.now > healed.at + bound;
+        let open = unsettled.or_else(|| self.undelivered());
         if let Some(open) = open {
             if late {
                 return self.broken("liveness", open);

@@ -2,7 +2,7 @@
 
 use evermint_core::settings::Settings;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{LEVEL_3, LEVEL_4};
+use evermint_core::version::{LEVEL_3, LEVEL_4, LEVEL_5};
 
 use crate::hardware::Time;
 use crate::rng::SeededRng;
@@ -54,8 +54,7 @@ pub struct Config {
     pub undelivered: u32,
     /// Maximum response time of the issuer, in milliseconds.
     pub slowest: u64,
-    /// Whether a majority stays healthy, so that tokens and writes are checked while the faults last (G14).
-    pub checks_progress: bool,
+
     /// The faults with their times.
     pub schedule: Vec<(Time, Fault)>,
 }
@@ -379,7 +378,7 @@ impl Config {
         let mut config = Self {
             seed,
             replicas,
-            level: SeededRng::new(seed, 5).pick(&[1, LEVEL_3, LEVEL_4, LEVEL_4]),
+            level: SeededRng::new(seed, 5).pick(&[1, LEVEL_3, LEVEL_4, LEVEL_5]),
             credentials,
             sandboxes: 2,
             duration: d.range(30_000, 120_000),
@@ -399,7 +398,6 @@ impl Config {
             hung: some(d, 150),
             undelivered: some(d, 150),
             slowest: d.pick(&[50, 500, ttl / 2, ttl * 2]),
-            checks_progress: false,
             schedule: Vec::new(),
         };
         config.schedule = config.plan(&mut SeededRng::new(seed, 2));

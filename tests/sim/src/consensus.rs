@@ -310,6 +310,7 @@ impl World {
                     leader,
                     upto,
                     wants_receipt,
+                    sent_at: self.replicas[slot].hardware.read(self.now).boot,
                 };
                 self.send(slot, other, append);
             }

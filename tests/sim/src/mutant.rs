@@ -41,8 +41,7 @@ pub enum Mutant {
     ForgetSpentTokens,
     /// A replica is removed without waiting for its mints.
     RemoveWhileMinting,
-    /// A replica counts as healthy as long as it sends heartbeats.
-    HeartbeatsAreHealth,
+
     /// The refresh token in the answer for a derived credential does not reach its parent.
     ForgetLentRotation,
     /// The settings of a plan apply before its grant has minted.
@@ -59,7 +58,7 @@ pub enum Mutant {
 
 impl Mutant {
     /// All mutants.
-    pub const ALL: [Self; 26] = [
+    pub const ALL: [Self; 25] = [
         Self::SkipDeadline,
         Self::ExpireByWallClock,
         Self::AcceptReplacedTicket,
@@ -79,7 +78,6 @@ impl Mutant {
         Self::ReplaceWithoutTrial,
         Self::ForgetSpentTokens,
         Self::RemoveWhileMinting,
-        Self::HeartbeatsAreHealth,
         Self::ForgetLentRotation,
         Self::EditBeforeTrial,
         Self::GiveUpRevocation,
@@ -107,7 +105,6 @@ impl Mutant {
                 "G23"
             }
             Self::DropRefusedEvent => "events",
-            Self::HeartbeatsAreHealth => "G14",
             Self::ForgetEarly => "G16",
             Self::LeaveBeforeCommit => "liveness",
             Self::RaiseLevelEarly => "upgrade",

@@ -6,6 +6,7 @@ use evermint_core::id::{CredentialId, Position, ReplicaId, RequestId};
 use evermint_core::port::ProposeError;
 use evermint_core::revocation::RevocationId;
 use evermint_core::time::MonoMs;
+use evermint_protocol::clock::ROUND_TRIP_MAX;
 use evermint_protocol::owner::Event;
 use evermint_protocol::revoker;
 
@@ -32,8 +33,7 @@ pub(crate) enum Proposer {
     Owner(CredentialId),
     Revoker(RevocationId),
     Operator(u64),
-    /// The check that writes go on.
-    Probe,
+
     Nobody,
 }
 
@@ -92,6 +92,7 @@ impl World {
                 leader,
                 upto,
                 wants_receipt,
+                sent_at,
             } => {
                 self.follow(slot, term, leader);
                 if self.replicas[slot].term == term && !self.disk_hangs(slot) {
@@ -105,6 +106,7 @@ impl World {
                         incarnation: replica.incarnation,
                         as_of: self.freshness_time(slot),
                         wall: replica.hardware.read(self.now).wall,
+                        append_sent_at: sent_at,
                         applied: replica.state.meta.position,
                     };
                     self.send(slot, leader, receipt);
@@ -115,10 +117,13 @@ impl World {
                 incarnation,
                 as_of,
                 wall,
+                append_sent_at,
                 applied,
             } => {
-                self.replicas[slot].hear_wall(from, wall, self.now);
                 let boot = self.replicas[slot].hardware.read(self.now).boot;
+                if boot.since(append_sent_at) <= ROUND_TRIP_MAX {
+                    self.replicas[slot].hear_wall(from, wall, self.now);
+                }
                 self.heard(slot, from).receipt = boot;
                 self.confirm(slot, from, incarnation, as_of, applied);
             }
@@ -127,7 +132,6 @@ impl World {
                 incarnation,
                 me,
                 as_of,
-                wall,
                 version,
                 is_leaving,
                 applied,
@@ -137,7 +141,6 @@ impl World {
                 let heard = self.heard(slot, from);
                 (heard.heartbeat, heard.impairment) = (boot, impairment);
                 let is_fit = self.may_own_shards(slot, from);
-                self.replicas[slot].hear_wall(from, wall, self.now);
                 let mono = self.leader_time(slot);
                 let replica = &mut self.replicas[slot];
                 if let Some(me) = me
@@ -166,7 +169,7 @@ impl World {
                     return;
                 }
                 let push = replica.clock.synchronize(clock, boot);
-                if replica.leading.is_none() {
+                if replica.leading.is_none() && boot.since(as_of) <= ROUND_TRIP_MAX {
                     for (from, wall) in walls {
                         replica.hear_wall(from, wall, self.now);
                     }
@@ -210,7 +213,6 @@ impl World {
                 .coverage
                 .note("leaders that did not know the cluster time yet");
         };
-        self.note_delayed_walls(slot, clock);
         let committed = self.consensus.state().meta.position;
         let leader = &mut self.replicas[slot];
         let (holder, boot) = (ReplicaId(to as u64), leader.hardware.read(self.now).boot);
@@ -306,10 +308,7 @@ impl World {
                 self.revoke_step(slot, &id, revoker::RevokerEvent::Proposed(answer));
             }
             Proposer::Operator(script) => self.operated(script, request, answer),
-            Proposer::Probe if answer.is_ok() => {
-                self.partial.written.insert(slot, self.now);
-            }
-            Proposer::Probe | Proposer::Nobody => {}
+            Proposer::Nobody => {}
         }
     }
 

@@ -1,27 +1,15 @@
-//! Partial failures: disks that hang or crawl, connections that fail in one direction, and distance. G14 is checked
-//! while they last.
+//! Partial failures: disks that hang or crawl, connections that fail in one direction, and distance. They test reads
+//! and mints here. Whether a cluster works around them (G14) is checked on real replicas, in `tests/replica-sim`.
 
-use std::collections::BTreeMap;
-
-use evermint_core::command::{AssignShards, Command};
-use evermint_core::credential::Phase;
-use evermint_core::id::{ReplicaId, RequestId};
-use evermint_core::time::{MonoMs, UnixMs, millis};
+use evermint_core::id::ReplicaId;
+use evermint_core::time::{MonoMs, millis};
 use evermint_protocol::progress::{
     Follower, Impairment, PROBE_INTERVAL, STALL, may_own_shards, successor,
 };
 
 use crate::config::{Partial, Slot};
-use crate::hardware::{EPOCH, Time};
-use crate::mutant::Mutant;
-use crate::network::Proposer;
+use crate::hardware::Time;
 use crate::world::{EventKind, Global, Local, World};
-
-/// The longest wait of a write, and the time within which an impaired replica loses its shards, in milliseconds.
-const BOUND: u64 = 10_000;
-
-/// Interval of the checks of G14, in milliseconds.
-const CHECK: u64 = 1_000;
 
 /// How often a sync that hangs looks whether the fault has ended, in milliseconds.
 pub(crate) const HUNG_POLL: u64 = 250;
@@ -31,8 +19,6 @@ pub(crate) const HUNG_POLL: u64 = 250;
 pub(crate) struct PartialFailures {
     /// Each with its machine, its start and its end.
     pub(crate) faults: Vec<(Slot, Partial, Time, Time)>,
-    /// When each machine last got the answer to a write.
-    pub(crate) written: BTreeMap<Slot, Time>,
 }
 
 /// What the leader has heard of another machine. Times are the leader's boot time.
@@ -67,11 +53,6 @@ impl World {
     fn failures(&self, slot: Slot) -> impl Iterator<Item = Partial> {
         let faults = self.partial.faults.iter();
         faults.filter_map(move |(of, what, ..)| (*of == slot).then_some(*what))
-    }
-
-    pub(crate) fn is_impaired(&self, slot: Slot) -> bool {
-        self.failures(slot)
-            .any(|what| !matches!(what, Partial::Distance(_)))
     }
 
     pub(crate) fn disk_hangs(&self, slot: Slot) -> bool {
@@ -124,8 +105,7 @@ impl World {
         let boot = replica.hardware.read(self.now).boot;
         let behind = replica.freshness.is_behind(boot);
         let found = behind.then_some(Impairment::Behind);
-        let found = found.or(replica.disk.impairment(boot));
-        found.filter(|_| self.mutant != Some(Mutant::HeartbeatsAreHealth))
+        found.or(replica.disk.impairment(boot))
     }
 
     /// The leader's record of another machine.
@@ -171,56 +151,5 @@ impl World {
             self.coverage.note("leaders that handed over");
             self.elect_among(|candidate| candidate as u64 == next.0);
         }
-    }
-
-    /// A healthy replica proposes a command that changes nothing.
-    fn probe_write(&mut self, slot: Slot) {
-        let command = Command::AssignShards(AssignShards {
-            based_on: u64::MAX,
-            moves: Vec::new(),
-        });
-        let request = RequestId(self.rng.id());
-        self.propose(slot, Proposer::Probe, request, command);
-    }
-
-    /// G14: with a healthy majority, no token expires, no mint is in doubt, no write waits long, and an impaired
-    /// replica owns no shards.
-    pub(crate) fn check_progress(&mut self) {
-        if self.healed.is_some() {
-            return;
-        }
-        self.after(CHECK, EventKind::Global(Global::CheckProgress));
-        let (now, state) = (self.now, self.consensus.state().clone());
-        for slot in 0..self.replicas.len() {
-            // After a fault, a replica has a moment to catch up.
-            if self.is_impaired(slot) || now < self.replicas[slot].well_since + 2 * CHECK {
-                self.partial.written.remove(&slot);
-                continue;
-            }
-            if (now / CHECK + slot as u64).is_multiple_of(2) {
-                self.probe_write(slot);
-            }
-            if now > *self.partial.written.entry(slot).or_insert(now) + BOUND {
-                return self.broken("G14", format!("no write at replica {slot}"));
-            }
-            let credentials = self.replicas[slot].state.credentials.clone();
-            for credential in credentials.values() {
-                let value = credential.value.as_ref();
-                if value.is_some_and(|value| value.is_expired(UnixMs(EPOCH + now))) {
-                    return self.broken("G14", format!("{} has expired", credential.id));
-                }
-                if matches!(credential.phase, Phase::InDoubt(_)) {
-                    return self.broken("G14", format!("{} is in doubt", credential.id));
-                }
-            }
-        }
-        for (slot, _, since, _) in self.partial.faults.clone() {
-            let id = self.replicas[slot].me().map(|me| me.replica);
-            let owns = state.shards.values().any(|a| Some(a.replica) == id);
-            if owns && self.is_impaired(slot) && now > since + BOUND {
-                return self.broken("G14", format!("replica {slot} keeps its shards"));
-            }
-        }
-        self.coverage.note("checks of progress");
     }
 }

@@ -21,7 +21,7 @@ use evermint_protocol::recovery::recover;
 
 use crate::config::Slot;
 use crate::consensus::apply_entry;
-use crate::hardware::{EPOCH, Hardware, Time};
+use crate::hardware::{Hardware, Time};
 use crate::issuer::Fate;
 use crate::membership::Observations;
 use crate::mutant::Mutant;
@@ -69,8 +69,7 @@ pub(crate) struct Replica {
     pub(crate) correction: ClockCorrection,
     /// The wall clocks of other machines.
     pub(crate) walls: BTreeMap<Slot, PeerWall>,
-    /// The least delay of their readings, which only the checks know.
-    pub(crate) wall_delays: BTreeMap<Slot, Duration>,
+
     pub(crate) freshness: Freshness,
     /// The newest position that a leader has reported as settled.
     pub(crate) settled: Position,
@@ -121,7 +120,6 @@ impl Replica {
             clock: ClusterClock::new(),
             correction: ClockCorrection::default(),
             walls: BTreeMap::new(),
-            wall_delays: BTreeMap::new(),
             freshness: Freshness::new(lost_after),
             settled: Position(0),
             leases: Leases::new(MonoMs(0)),
@@ -166,9 +164,6 @@ impl Replica {
         let boot = self.hardware.read(now).boot;
         let known = self.walls.entry(from).or_insert(PeerWall::new(wall, boot));
         known.heard(wall, boot);
-        let delay = UnixMs(EPOCH + now).since(wall);
-        let least = self.wall_delays.entry(from).or_insert(delay);
-        *least = delay.min(*least);
     }
 }
 
@@ -252,7 +247,6 @@ impl World {
         replica.clock.observe(replica.state.meta.clock, boot);
         replica.correction = ClockCorrection::default();
         replica.walls.clear();
-        replica.wall_delays.clear();
         replica.freshness = Freshness::new(lost_after);
         replica.settled = Position(0);
         replica.disk = DiskWatch::default();
@@ -497,7 +491,6 @@ impl World {
             incarnation: replica.incarnation,
             me: replica.me(),
             as_of,
-            wall: clocks.wall,
             version: replica.version,
             is_leaving: replica.is_leaving,
             applied: position,

@@ -254,6 +254,8 @@ impl World {
         } else if self.orphaned_writes.contains(&entry)
             && self.issuer.fate(entry.ticket) == Some(&Fate::Delivered(slot))
         {
+            // The response was in two places, the actor's memory and this write, and independent faults have destroyed
+            // both. G5 lists this as a lost response. The checks still demand that the status names the mint.
             self.issuer.mark(
                 entry.ticket,
                 Fate::Lost("its actor crashed, and the disk refused it"),

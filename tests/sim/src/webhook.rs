@@ -82,7 +82,7 @@ impl World {
             let request = RequestId(self.rng.id());
             self.propose(
                 slot,
-                Proposer::Probe,
+                Proposer::Nobody,
                 request,
                 Command::SettleDeliveries(round),
             );

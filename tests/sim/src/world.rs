@@ -79,8 +79,7 @@ pub struct World {
     pub(crate) set: BTreeSet<Slot>,
     /// Whether at least half of the voters had their wall clocks set at some time.
     pub(crate) most_walls_set: bool,
-    /// The most that delayed readings, together with clocks that were set, have put a leader's time back.
-    pub(crate) wall_delay: std::time::Duration,
+
     /// Set when the faults have ended.
     pub(crate) healed: Option<Healed>,
     pub(crate) coverage: Coverage,
@@ -131,6 +130,8 @@ pub(crate) enum Message {
         upto: usize,
         /// Whether the follower has to answer with a receipt.
         wants_receipt: bool,
+        /// The time on the leader's clock, from which it measures the round trip.
+        sent_at: MonoMs,
     },
     /// The answer to an append, with the follower's own time.
     Receipt {
@@ -138,6 +139,7 @@ pub(crate) enum Message {
         incarnation: u64,
         as_of: MonoMs,
         wall: UnixMs,
+        append_sent_at: MonoMs,
         applied: Position,
     },
     Heartbeat {
@@ -145,7 +147,6 @@ pub(crate) enum Message {
         incarnation: u64,
         me: Option<Identity>,
         as_of: MonoMs,
-        wall: UnixMs,
         version: u32,
         is_leaving: bool,
         applied: Position,
@@ -221,7 +222,6 @@ pub(crate) enum Global {
     Heal(Vec<(Slot, Slot)>),
     /// A partial failure ends.
     Repaired(Slot),
-    CheckProgress,
     Election,
     /// The issuer handles a request.
     Handle(usize, u64),
@@ -285,7 +285,6 @@ impl World {
             removing: None,
             set: BTreeSet::new(),
             most_walls_set: false,
-            wall_delay: std::time::Duration::ZERO,
             healed: None,
             coverage: Coverage::default(),
             broken: None,
@@ -308,9 +307,7 @@ impl World {
         }
         world.after(world.config.duration, EventKind::Global(Global::HealAll));
         world.after(200, EventKind::Global(Global::Election));
-        if world.config.checks_progress {
-            world.after(5_000, EventKind::Global(Global::CheckProgress));
-        }
+
         for reader in 0..world.config.sandboxes {
             world.after(500, EventKind::Global(Global::Read(reader)));
         }
@@ -390,7 +387,6 @@ impl World {
             Global::Resume(slot) => self.resume(slot),
             Global::Heal(ways) => self.mend(&ways),
             Global::Repaired(slot) => self.repaired(slot),
-            Global::CheckProgress => self.check_progress(),
             Global::Election => self.consider_election(),
             Global::Handle(request, mint) => self.handle_request(request, mint),
             Global::Deliver(request, mint, result) => self.deliver_answer(request, mint, result),

@@ -7,7 +7,7 @@ use evermint_sim::{Config, World};
 const HOUR: i64 = 3_600_000;
 
 /// Returns a configuration without any faults.
-pub(crate) fn quiet(seed: u64, replicas: usize, set: usize) -> Config {
+fn quiet(seed: u64, replicas: usize, set: usize) -> Config {
     let mut config = Config::derive(seed);
     config.replicas = replicas;
     config.drift_ppm = vec![0; replicas];

@@ -2,5 +2,4 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod clocks;
-mod partial;
 mod simulation;

@@ -1,0 +1,542 @@
+//! The guarantees that a run checks.
+//!
+//! Random faults also produce cases that no system can survive, such as the loss of the only voter's disk.
+//! docs/guarantees.md lists them. Once such a case has occurred, the history may fork, and the checks of G2, G4, G5, G15 and
+//! of liveness are suspended. These checks always apply:
+//!
+//! - Each state satisfies the [invariants](invariant) of the state machine, and nothing panics.
+//! - *Last copy:* repair never discards the last copy of an acknowledged write.
+//! - *Majority:* a minority never stops a healthy majority.
+//! - A running replica exits only for a documented reason, which a full disk is not.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::{Arc, OnceLock};
+
+use evermint_core::credential::TicketEnd;
+use evermint_core::id::{Position, ProviderId, ReplicaId};
+use evermint_core::invariant;
+use evermint_core::lineage::History;
+use evermint_core::port::{Clock as _, StateView as _};
+use evermint_core::state::State;
+use evermint_replica::{Inspection, Node};
+
+use crate::disk::Crash;
+use crate::faults::Fault;
+use crate::host::{SimulatedClock, note, now};
+use crate::issuer::TOKEN_LIFETIME_MS;
+use crate::process::Exit;
+use crate::world::{FAULTS_END_MS, Machine, World};
+
+/// The interval of the expensive checks. Within it, a healthy replica records on its disk what it has applied.
+const SAMPLE_INTERVAL_MS: u64 = 500;
+
+/// The time that a cluster gets after a fault to elect a leader, expire tickets and move shards.
+const SETTLE_MS: u64 = 8_000;
+
+/// G14: the longest pause of writes, and the time within which a failed replica loses its shards.
+const PROGRESS_BOUND_MS: u64 = 10_000;
+
+static FIRST_PANIC: OnceLock<String> = OnceLock::new();
+
+/// Makes a panic fail the run, even if a runtime or a supervisor catches it.
+pub fn watch_panics() {
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        FIRST_PANIC.get_or_init(|| panic.to_string().replace('\n', " "));
+        report(panic);
+    }));
+}
+
+pub fn violated(promise: &str, details: impl Display) -> ! {
+    note(format!("VIOLATED {promise}: {details}"));
+    panic!("{promise} is violated");
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Loss {
+    /// The disk is damaged or empty, which the replica can see.
+    Detectable,
+    /// The disk is intact but older, which only other replicas can tell.
+    Silent,
+}
+
+/// What the checks know about one machine.
+#[derive(Default)]
+pub struct Evidence {
+    pub is_clone: bool,
+    /// Set from a loss of data until the cluster has made up for it, with the newest position at that time.
+    loss: Option<(Loss, Position)>,
+    /// The id, the state and the voters of its most recent process.
+    replica: Option<ReplicaId>,
+    state: Arc<State>,
+    voters: Vec<ReplicaId>,
+    /// The state at the last sample, if the replica has been healthy since.
+    sampled: Option<Arc<State>>,
+    /// The writes that its disk has, and knows to be committed.
+    held: BTreeSet<ProviderId>,
+}
+
+#[derive(Default)]
+pub struct Checks {
+    /// The first fault that the guarantees do not cover.
+    excuse: Option<&'static str>,
+    /// The first state that was seen at each position.
+    states: BTreeMap<Position, Arc<State>>,
+    /// The end of the last fault, other than a blocked issuer.
+    disturbed_until: u64,
+    /// Depends on when each replica reached each state.
+    digest: u64,
+}
+
+impl Checks {
+    pub fn disturb_until(&mut self, until: u64) {
+        self.disturbed_until = self.disturbed_until.max(until);
+    }
+
+    pub fn needs_operator(&self) -> bool {
+        self.excuse.is_some()
+    }
+
+    fn excuse(&mut self, reason: &'static str) {
+        if self.excuse.is_none() {
+            note(format!("beyond the guarantees: {reason}"));
+            self.excuse = Some(reason);
+        }
+    }
+
+    fn violated_unless_excused(&self, promise: &str, details: impl Display) {
+        if self.excuse.is_none() {
+            violated(promise, details);
+        }
+    }
+
+    fn newest(&self) -> Arc<State> {
+        self.states
+            .values()
+            .next_back()
+            .cloned()
+            .unwrap_or_default()
+    }
+}
+
+/// Whether a state has the mark that a misapplied entry leaves.
+fn is_corrupt(state: &State) -> bool {
+    state.meta.draining.contains_key(&ReplicaId(0))
+}
+
+impl World {
+    pub fn summary(&self) -> String {
+        let writes = self.observed.lock().unwrap().acknowledged.len();
+        let mints = self.deployment.issuers.lock().committed.len();
+        let scope = self.checks.excuse.unwrap_or("all checks applied");
+        let digest = self.checks.digest ^ self.checks.newest().hash();
+        format!("{writes} writes, {mints} mints, digest {digest:016x}; {scope}")
+    }
+
+    pub fn check_tick(&mut self) {
+        if let Some(panic) = FIRST_PANIC.get() {
+            violated("no panic", panic);
+        }
+
+        for index in 0..self.machines.len() {
+            self.watch_witnesses(index);
+            self.check_state(index);
+            self.track_disk(index);
+        }
+        for (promise, details) in self.deployment.issuers.lock().complaints.drain(..) {
+            self.checks.violated_unless_excused(promise, details);
+        }
+        for details in self.observed.lock().unwrap().stale_reads.drain(..) {
+            self.checks.violated_unless_excused("G4", details);
+        }
+        if now().is_multiple_of(SAMPLE_INTERVAL_MS) {
+            self.check_failover();
+        }
+    }
+
+    fn check_state(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        let Some(node) = machine.node().cloned() else {
+            return;
+        };
+        let state = node.state();
+        if Arc::ptr_eq(&state, &machine.evidence.state) {
+            return;
+        }
+
+        let position = state.meta.position;
+        let before = std::mem::replace(&mut machine.evidence.state, state.clone());
+        machine.evidence.replica = Some(node.identity().0);
+        machine.evidence.voters = node.status_without_disk().voters;
+        self.checks.digest = self.checks.digest.rotate_left(7) ^ (now() << 16) ^ position.0;
+        if machine.evidence.is_clone {
+            self.checks
+                .violated_unless_excused("G11", format!("the clone on m{index} has started"));
+        }
+
+        if let Some(first) = self.checks.states.get(&position) {
+            if !is_corrupt(first)
+                && !is_corrupt(&state)
+                && (first.meta != state.meta || first.credentials != state.credentials)
+            {
+                self.checks.violated_unless_excused(
+                    "G15",
+                    format!("m{index} has another state at position {position}"),
+                );
+            }
+            return;
+        }
+
+        let mut result = invariant::check(&state);
+        if before.meta.position.0 + 1 == position.0 && !self.checks.needs_operator() {
+            result = result.and_then(|()| invariant::check_step(&before, &state));
+        }
+        if let Err(violation) = result {
+            violated("invariant", violation);
+        }
+
+        let settled = state
+            .credentials
+            .values()
+            .filter_map(|credential| credential.settled.as_ref());
+        let committed = settled.filter(|settled| matches!(settled.end, TicketEnd::Committed(_)));
+        self.deployment
+            .issuers
+            .lock()
+            .committed
+            .extend(committed.map(|settled| settled.ticket));
+        self.checks.states.insert(position, state);
+    }
+
+    /// Records that a machine's disk has lost data, and decides whether the cluster can be expected to survive that.
+    pub fn note_loss(&mut self, index: usize, loss: Loss) {
+        let newest = self.checks.newest().meta.position;
+        let evidence = &mut self.machines[index].evidence;
+        let was_silent = matches!(evidence.loss, Some((Loss::Silent, _)));
+        evidence.loss = Some((if was_silent { Loss::Silent } else { loss }, newest));
+        evidence.held.clear();
+        evidence.is_clone = false;
+        if !self.survives_loss_of(index) {
+            self.checks.excuse("half of the voters have lost data");
+        }
+    }
+
+    /// Whether a majority of the voters has all of its data even if this machine has not.
+    pub fn survives_loss_of(&self, index: usize) -> bool {
+        let is_lost =
+            |machine: &&Machine| machine.host.index == index || machine.evidence.loss.is_some();
+        let voter_counts = self
+            .machines
+            .iter()
+            .map(|machine| machine.evidence.voters.len());
+        let voters = voter_counts.filter(|count| *count > 0).min().unwrap_or(1);
+        2 * self.machines.iter().filter(is_lost).count() < voters
+    }
+
+    /// A restored disk and a clone are recognized only if the other replicas respond when they start.
+    fn watch_witnesses(&mut self, index: usize) {
+        let machine = &self.machines[index];
+        let needs_witness =
+            machine.evidence.is_clone || matches!(machine.evidence.loss, Some((Loss::Silent, _)));
+        let is_starting = machine.process.is_some() && machine.node().is_none();
+        if !needs_witness || !is_starting {
+            return;
+        }
+
+        let responds = |other: &Machine| {
+            other.node().is_some()
+                && now() >= other.paused_until
+                && !other.host.sockets.inbound.blocks()
+                && !self.network.is_cut(index, other.host.index)
+        };
+        let mut others = self
+            .machines
+            .iter()
+            .filter(|other| other.host.index != index && other.evidence.replica.is_some());
+        if now() < machine.paused_until
+            || machine.host.sockets.outbound.blocks()
+            || !others.all(responds)
+        {
+            self.checks
+                .excuse("a copy of a disk has started without reaching all other replicas");
+        }
+    }
+
+    fn track_disk(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        let is_stalled = {
+            let host = machine.host.lock();
+            now()
+                < machine
+                    .paused_until
+                    .max(host.disk_hangs_until)
+                    .max(host.disk_crawls_until)
+        };
+        let (Some(node), false) = (machine.node().cloned(), is_stalled) else {
+            machine.evidence.sampled = None;
+            return;
+        };
+        if !now().is_multiple_of(SAMPLE_INTERVAL_MS) {
+            return;
+        }
+
+        let Some(durable) = machine.evidence.sampled.replace(node.state()) else {
+            return;
+        };
+        machine.evidence.voters = node.status_without_disk().voters;
+        machine.evidence.held.extend(durable.providers.keys());
+
+        // A replaced disk is made up for when its old replica has no vote any more.
+        let has_caught_up = machine
+            .evidence
+            .loss
+            .is_some_and(|(_, position)| durable.meta.position > position);
+        let exists = |id: &ReplicaId| {
+            self.machines
+                .iter()
+                .any(|machine| machine.evidence.replica == Some(*id))
+        };
+        if has_caught_up
+            && node.impairment().is_none()
+            && node.status_without_disk().voters.iter().all(exists)
+        {
+            self.machines[index].evidence.loss = None;
+        }
+    }
+
+    pub fn check_exit(&mut self, index: usize, exit: &Exit) {
+        let machine = &self.machines[index];
+        let details = format!("m{index} has exited with {exit:?}");
+        match exit {
+            Exit::Terminated | Exit::Removed => {}
+            Exit::Cloned if machine.evidence.is_clone => {}
+            Exit::Damaged if machine.evidence.loss.is_some() => {}
+            Exit::Damaged => violated("G4", details),
+            // A first start, and the repair of a log, have to create files.
+            Exit::Other(_)
+                if machine.started_at < machine.full_until && machine.node().is_none() => {}
+            Exit::Other(_) => violated("G14", details),
+            Exit::Cloned | Exit::SetBack => self.checks.violated_unless_excused("G11", details),
+            Exit::Forked => {
+                self.check_is_minority(index);
+                self.checks.violated_unless_excused("G4", details);
+            }
+            Exit::Differs => self.check_is_minority(index),
+        }
+    }
+
+    /// Checks that the voters who agree with a replica that was stopped are no majority.
+    fn check_is_minority(&self, index: usize) {
+        let own = &self.machines[index].evidence;
+        if own.loss.is_some() || own.is_clone || is_corrupt(&own.state) {
+            return;
+        }
+
+        let opposes = |other: &Evidence| {
+            other.loss.is_some()
+                || is_corrupt(&other.state)
+                || History::of(&other.state).conflicts_with(&History::of(&own.state))
+        };
+        let agrees = |voter: &&ReplicaId| {
+            let evidence = self.machines.iter().map(|machine| &machine.evidence);
+            let copies: Vec<_> = evidence
+                .filter(|other| other.replica == Some(**voter))
+                .collect();
+            !copies.is_empty() && !copies.into_iter().any(opposes)
+        };
+        let allies = own.voters.iter().filter(agrees).count();
+        let voters = self
+            .machines
+            .iter()
+            .map(|machine| machine.evidence.voters.len())
+            .max()
+            .unwrap();
+        if 2 * allies > voters {
+            violated(
+                "majority",
+                format!("m{index} was stopped, although {allies} of {voters} voters agree with it"),
+            );
+        }
+    }
+
+    /// G14: the machine `index` has had `fault` from `since` on, and all others are healthy.
+    pub fn check_progress(&self, fault: Fault, index: usize, since: u64) {
+        let state = self.checks.newest();
+        let replica = self.machines[index].evidence.replica;
+        if now() > since + PROGRESS_BOUND_MS
+            && state
+                .shards
+                .values()
+                .any(|shard| Some(shard.replica) == replica)
+        {
+            violated("G14", format!("m{index} keeps its shards"));
+        }
+
+        let last_write = self
+            .observed
+            .lock()
+            .unwrap()
+            .acknowledged
+            .last()
+            .map_or(0, |id| id.0 as u64);
+        if now() > last_write.max(since) + PROGRESS_BOUND_MS {
+            violated("G14", format!("no write has succeeded since {last_write}"));
+        }
+
+        for (id, credential) in &state.credentials {
+            let is_in_doubt = credential
+                .refresh
+                .iter()
+                .any(|refresh| refresh.lost.is_some());
+            // An owner that cannot send its result leaves a doubt, as one that is killed does.
+            if is_in_doubt && fault == Fault::NoConnectionsOut {
+                continue;
+            }
+            if is_in_doubt
+                || credential
+                    .value
+                    .iter()
+                    .any(|value| value.is_expired(SimulatedClock.read().wall))
+            {
+                violated(
+                    "G14",
+                    format!(
+                        "grant {} is {}",
+                        id.provider.0,
+                        if is_in_doubt { "in doubt" } else { "expired" }
+                    ),
+                );
+            }
+        }
+    }
+
+    /// While the cluster is otherwise healthy, no token expires if one replica reaches its issuer.
+    fn check_failover(&self) {
+        let due_at = now().saturating_sub(TOKEN_LIFETIME_MS / 2);
+        if due_at < self.checks.disturbed_until + SETTLE_MS {
+            return;
+        }
+
+        let state = self.checks.newest();
+        let issuers = self.deployment.issuers.lock();
+        for credential in state.credentials.values() {
+            let refresh = credential.refresh.as_ref().unwrap();
+            let can_mint = |machine: &Machine| {
+                state
+                    .shards
+                    .values()
+                    .any(|shard| Some(shard.replica) == machine.evidence.replica)
+                    && !issuers
+                        .blocked
+                        .contains_key(&(machine.host.index, refresh.config.token_url.as_str()))
+            };
+
+            let is_expired = credential
+                .value
+                .iter()
+                .all(|value| value.is_expired(SimulatedClock.read().wall));
+            // The retry of a mint in doubt deliberately waits until the token is about to expire.
+            if is_expired
+                && refresh.lost.is_none()
+                && !refresh.health.is_final
+                && self.machines.iter().any(can_mint)
+            {
+                let details = format!(
+                    "the token of grant {} has expired: {}",
+                    credential.id.provider.0, refresh.health.cause
+                );
+                self.checks.violated_unless_excused("failover", details);
+            }
+        }
+    }
+
+    /// Returns what still keeps the cluster from being healthy after the faults.
+    pub fn check_recovered(&self) -> Result<(), String> {
+        let acknowledged = self.observed.lock().unwrap().acknowledged.clone();
+        let Some(fresh_write) = acknowledged
+            .range(ProviderId(FAULTS_END_MS.into())..)
+            .next()
+        else {
+            return Err("no write succeeds".to_owned());
+        };
+
+        let newest = self.checks.newest();
+        for machine in self.machines.iter().filter(|machine| !machine.is_spare) {
+            let is_current = |node: &Node| {
+                node.impairment().is_none() && node.state().providers.contains_key(fresh_write)
+            };
+            if !machine.node().is_some_and(is_current) {
+                return Err(format!("m{} has not caught up", machine.host.index));
+            }
+        }
+        if let Some(lost) = acknowledged
+            .iter()
+            .find(|id| !newest.providers.contains_key(*id))
+        {
+            self.checks
+                .violated_unless_excused("G4", format!("the write at {} is lost", lost.0));
+        }
+
+        let issuers = self.deployment.issuers.lock();
+        for (id, credential) in &newest.credentials {
+            let is_revoked = issuers
+                .grants
+                .get(&id.provider)
+                .is_some_and(|grant| grant.is_revoked);
+            let is_fresh = credential
+                .due()
+                .is_some_and(|(at, _)| at > newest.meta.clock)
+                && credential
+                    .refresh
+                    .iter()
+                    .all(|refresh| refresh.failures == 0)
+                && credential.open_ticket().is_none();
+            if !is_fresh && !is_revoked {
+                return Err(format!("grant {} is not minted", id.provider.0));
+            }
+        }
+        Ok(())
+    }
+
+    /// Each acknowledged write that a disk held is still on some disk, unless a fault took it from the disks that held it.
+    pub fn check_last_copies(&mut self) {
+        let mut missing = self.observed.lock().unwrap().acknowledged.clone();
+        missing.retain(|id| {
+            self.machines
+                .iter()
+                .any(|machine| machine.evidence.held.contains(id))
+        });
+
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build()
+            .unwrap();
+        for index in 0..self.machines.len() {
+            self.stop(index, Crash::Kill);
+            if missing.is_empty() {
+                continue;
+            }
+
+            let root = self.machines[index].host.lock().disk.root.clone();
+            let scratch = tempfile::tempdir_in(&self.dir).unwrap();
+            if let Ok(Inspection::Intact(state)) =
+                runtime.block_on(evermint_replica::inspect(&root, scratch.path()))
+            {
+                missing.retain(|id| !state.providers.contains_key(id));
+            }
+        }
+
+        if let Some(id) = missing.first() {
+            violated(
+                "last copy",
+                format!(
+                    "{} writes are on no disk any more, such as the one at {}",
+                    missing.len(),
+                    id.0
+                ),
+            );
+        }
+    }
+}

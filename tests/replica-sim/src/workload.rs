@@ -1,0 +1,119 @@
+//! The clients: they register credentials, and then write and read at random replicas.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use evermint_core::command::{Command, CreateProvider, DeleteProvider, NewRefresh};
+use evermint_core::credential::RefreshConfig;
+use evermint_core::id::{
+    CredentialId, CredentialKey, Name, Position, ProviderId, ProviderType, Workspace,
+};
+use evermint_core::port::{Proposer as _, StateView as _};
+use evermint_core::secret::Secret;
+use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::strategy::Strategy;
+use evermint_replica::Node;
+use evermint_seal::{Context, Kek, Keyring};
+
+use crate::host::{self, now};
+use crate::issuer::{ISSUERS, TOKEN_LIFETIME_MS};
+
+pub const CREDENTIALS: usize = 6;
+
+/// What the clients have been told.
+#[derive(Default)]
+pub struct Observations {
+    /// Each write creates a provider whose id is the time of the request.
+    pub acknowledged: BTreeSet<ProviderId>,
+    pub newest: Position,
+    pub stale_reads: Vec<String>,
+}
+
+pub type Observed = Arc<Mutex<Observations>>;
+
+/// Registers credentials with and without a refresh token. The second issuer has only one.
+pub async fn register_credentials(node: Node, kek: Kek) {
+    let keyring = Keyring::new(kek);
+    keyring.follow(&node.state()).unwrap();
+
+    for n in 0..CREDENTIALS {
+        let id = CredentialId {
+            provider: ProviderId(n as u128),
+            key: CredentialKey::new("TOKEN").unwrap(),
+        };
+        let (strategy, secret) = if n < 4 {
+            (Strategy::OAuth2RefreshToken, REFRESH_TOKEN)
+        } else {
+            (Strategy::OAuth2ClientCredentials, "client_secret")
+        };
+        let mut config = RefreshConfig::new(strategy, ISSUERS[usize::from(n == 0)]);
+        config.timing.refresh_before_ms = Some(TOKEN_LIFETIME_MS / 2);
+        let sealed = keyring
+            .seal(&Context::material(&id, secret), &Secret::new("0"))
+            .unwrap();
+
+        let mut create = provider(id.provider);
+        create.refreshes.insert(
+            id.key,
+            NewRefresh {
+                config,
+                material: BTreeMap::from([(secret.to_owned(), sealed)]),
+            },
+        );
+        node.propose(Command::CreateProvider(create))
+            .await
+            .unwrap()
+            .outcome
+            .unwrap();
+    }
+}
+
+pub async fn write(node: Node, observed: Observed) {
+    let id = ProviderId(now().into());
+    if let Ok(answer) = node.propose(Command::CreateProvider(provider(id))).await
+        && answer.outcome.is_ok()
+        && response_arrives()
+    {
+        let mut observed = observed.lock().unwrap();
+        observed.acknowledged.insert(id);
+        observed.newest = observed.newest.max(answer.position);
+    }
+}
+
+/// A linearizable read has to see each write that was acknowledged before it began.
+pub async fn read(node: Node, observed: Observed) {
+    let expected = observed.lock().unwrap().newest;
+    if let Ok(position) = node.read_index().await
+        && position < expected
+        && response_arrives()
+    {
+        let problem = format!("a read returned position {position} after a write at {expected}");
+        observed.lock().unwrap().stale_reads.push(problem);
+    }
+}
+
+/// Creates and deletes a provider, which makes the replicas purge their logs and rewrite their stores.
+pub async fn create_and_delete(node: Node) {
+    let id = ProviderId(u128::from(now()) + 1);
+    drop(node.propose(Command::CreateProvider(provider(id))).await);
+    drop(
+        node.propose(Command::DeleteProvider(DeleteProvider { id }))
+            .await,
+    );
+}
+
+fn response_arrives() -> bool {
+    !host::running().unwrap().has_crashed()
+}
+
+fn provider(id: ProviderId) -> CreateProvider {
+    CreateProvider {
+        id,
+        workspace: Workspace::default_workspace(),
+        name: Name::new(format!("p{}", id.0)).unwrap(),
+        kind: ProviderType::new("generic").unwrap(),
+        config: BTreeMap::new(),
+        credentials: BTreeMap::new(),
+        refreshes: BTreeMap::new(),
+    }
+}

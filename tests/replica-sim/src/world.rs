@@ -1,0 +1,335 @@
+//! One run: a cluster starts and grows, suffers random faults under load, and has to recover when they end.
+
+use std::sync::Arc;
+
+use evermint_core::port::StateView as _;
+use evermint_replica::Node;
+use evermint_seal::Kek;
+use rand::rngs::SmallRng;
+use rand::seq::IndexedRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use tempfile::TempDir;
+
+use crate::checks::{self, Checks, Evidence};
+use crate::disk::{Crash, Disk, Image};
+use crate::faults::Fault;
+use crate::host::{self, Host, Hosts, TICK_MS, note, now};
+use crate::issuer::Issuers;
+use crate::mutant::Mutant;
+use crate::network::{Network, address};
+use crate::process::{Deployment, Exit, Process};
+use crate::system;
+use crate::workload::{self, Observed};
+
+/// No fault lasts beyond this time.
+pub const FAULTS_END_MS: u64 = 42_000;
+
+/// The longest recovery: a connection times out (10 s), a replaced disk joins (10 s), and an owner that could not reach a
+/// leader ends its backoff (30 s). A ticket and its doubt end within that time.
+const RECOVERY_MS: u64 = 50_000;
+
+/// How long a cluster that needs its operator is left running, so that repair has time to do harm.
+const AFTERMATH_MS: u64 = 15_000;
+
+pub struct World {
+    pub rng: SmallRng,
+    pub machines: Vec<Machine>,
+    pub network: Network,
+    pub deployment: Deployment,
+    pub observed: Observed,
+    pub checks: Checks,
+    pub dir: TempDir,
+    /// Whether faults destroy data only on a minority of the voters at a time.
+    pub spares_a_majority: bool,
+}
+
+pub struct Machine {
+    pub host: &'static Host,
+    pub process: Option<Process>,
+    /// When the supervisor starts a process, if none runs. `None` for a spare, and for a replica that waits for an operator.
+    pub starts_at: Option<u64>,
+    pub started_at: u64,
+    pub paused_until: u64,
+    pub full_until: u64,
+    /// Earlier contents of its disk.
+    pub snapshots: Vec<Image>,
+    pub is_spare: bool,
+    pub evidence: Evidence,
+}
+
+impl Machine {
+    pub fn node(&self) -> Option<&Node> {
+        self.process.as_ref()?.node()
+    }
+}
+
+impl World {
+    pub fn new(seed: u64, mutant: Option<Mutant>) -> Self {
+        let dir = tempfile::tempdir_in("/dev/shm")
+            .or_else(|_| tempfile::tempdir())
+            .unwrap();
+        checks::watch_panics();
+        if let Ok(filter) = std::env::var("RUST_LOG") {
+            // Another thread does this, because it would use up random numbers of this one.
+            let init = || {
+                tracing_subscriber::fmt()
+                    .with_env_filter(filter)
+                    .with_writer(std::io::stderr)
+                    .with_ansi(false)
+                    .without_time()
+                    .init()
+            };
+            std::thread::spawn(init).join().unwrap();
+        }
+        system::seed_entropy(seed);
+        evermint_runtime::install(Box::leak(Box::new(Hosts { mutant })));
+
+        let mut rng = SmallRng::seed_from_u64(seed);
+        let size = *[1, 2, 3, 3, 3, 3, 3, 3, 3, 5].choose(&mut rng).unwrap();
+        let machines: Vec<Machine> = (0..=size)
+            .map(|index| {
+                let root = dir.path().canonicalize().unwrap().join(index.to_string());
+                let disk = Disk::new(root, SmallRng::from_rng(&mut rng));
+                let joins_at = if index == 0 {
+                    0
+                } else {
+                    rng.random_range(2_000..5_000)
+                };
+                Machine {
+                    host: Host::new(index, disk, *[1, 5, 30].choose(&mut rng).unwrap()),
+                    process: None,
+                    starts_at: (index < size).then_some(joins_at),
+                    started_at: 0,
+                    paused_until: 0,
+                    full_until: 0,
+                    snapshots: Vec::new(),
+                    is_spare: index == size,
+                    evidence: Evidence::default(),
+                }
+            })
+            .collect();
+
+        let hosts: Vec<_> = machines.iter().map(|machine| machine.host).collect();
+        // The last choice is a round trip of about 300 ms.
+        let latency_ms = match rng.random_range(0..10) {
+            0..5 => 0..=5,
+            5..9 => 0..=50,
+            _ => 120..=130,
+        };
+        let deployment = Deployment {
+            kek: Kek::generate().unwrap(),
+            peers: (0..=size).map(address).collect(),
+            // With the short log, a replica that was away needs a snapshot.
+            log_bytes: *[6_000, u64::MAX].choose(&mut rng).unwrap(),
+            // Requests to a metadata server have no circuit breaker.
+            issuers: Arc::new(Issuers::new(*[1, 2, u32::MAX].choose(&mut rng).unwrap())),
+            mutant,
+        };
+        note(format!(
+            "{size} replicas, a log of {} bytes",
+            deployment.log_bytes
+        ));
+
+        Self {
+            network: Network::new(seed, latency_ms, &hosts),
+            spares_a_majority: rng.random_ratio(2, 3),
+            rng,
+            machines,
+            deployment,
+            observed: Observed::default(),
+            checks: Checks::default(),
+            dir,
+        }
+    }
+
+    /// Panics if a check fails.
+    pub fn run(mut self) {
+        self.set_up();
+        if self.machines_in_use().len() >= 3 && self.rng.random_ratio(1, 8) {
+            self.suffer_one_partial_failure();
+        } else {
+            self.suffer_random_faults();
+        }
+
+        note("the faults end");
+        self.await_recovery();
+        self.check_last_copies();
+        note(format!("passed: {}", self.summary()));
+    }
+
+    fn suffer_one_partial_failure(&mut self) {
+        let fault = *Fault::PARTIAL.choose(&mut self.rng).unwrap();
+        let index = *self.machines_in_use().choose(&mut self.rng).unwrap();
+        let since = self.rng.random_range(1_200..1_600) * TICK_MS;
+
+        while now() < FAULTS_END_MS {
+            if now() == since {
+                self.inject(fault, index, FAULTS_END_MS);
+            }
+            self.call_api();
+            self.tick();
+            self.check_progress(fault, index, since);
+        }
+    }
+
+    fn suffer_random_faults(&mut self) {
+        let kinds = Fault::choose_kinds(&mut self.rng);
+        let mean_gap_ms = *[2_000, 4_000, 8_000].choose(&mut self.rng).unwrap();
+        let mut next_fault_at = self.rng.random_range(3_000..10_000);
+        while now() < FAULTS_END_MS {
+            if now() >= next_fault_at {
+                let fault = *kinds.choose(&mut self.rng).unwrap();
+                self.inject_somewhere(fault);
+                next_fault_at = now() + self.rng.random_range(0..2 * mean_gap_ms);
+            }
+            if self.happens_every(1_000) {
+                let index = self.rng.random_range(0..self.machines.len());
+                self.take_snapshot(index);
+            }
+            self.call_api();
+            self.tick();
+        }
+    }
+
+    fn set_up(&mut self) {
+        while self.machines[0].node().is_none() {
+            assert!(
+                now() < 5_000,
+                "the first replica waits for peers that have never run"
+            );
+            self.tick();
+        }
+
+        let kek = self.deployment.kek.clone();
+        self.machines[0]
+            .process
+            .as_ref()
+            .unwrap()
+            .call(|node| workload::register_credentials(node, kek));
+        while self.machines[0].node().unwrap().state().credentials.len() < workload::CREDENTIALS {
+            self.tick();
+        }
+        self.take_snapshot(0);
+    }
+
+    fn await_recovery(&mut self) {
+        loop {
+            for _ in 0..50 {
+                self.call_api();
+                self.tick();
+            }
+
+            let Err(problem) = self.check_recovered() else {
+                return;
+            };
+            let waited = now() - FAULTS_END_MS;
+            if self.checks.needs_operator() && waited >= AFTERMATH_MS {
+                return;
+            }
+            if waited >= RECOVERY_MS {
+                checks::violated("liveness", problem);
+            }
+        }
+    }
+
+    fn happens_every(&mut self, interval_ms: u32) -> bool {
+        self.rng.random_ratio(TICK_MS as u32, interval_ms)
+    }
+
+    fn call_api(&mut self) {
+        if !self.happens_every(300) {
+            return;
+        }
+        let Some(process) = &self.machines.choose(&mut self.rng).unwrap().process else {
+            return;
+        };
+
+        let observed = self.observed.clone();
+        match self.rng.random_range(0..60) {
+            0 => process.call(workload::create_and_delete),
+            1..20 => process.call(|node| workload::read(node, observed)),
+            _ => process.call(|node| workload::write(node, observed)),
+        }
+    }
+
+    fn take_snapshot(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        if !machine.is_spare {
+            let image = machine.host.lock().disk.image_after(Crash::PowerCut);
+            machine.snapshots.push(image);
+        }
+    }
+
+    fn tick(&mut self) {
+        for index in 0..self.machines.len() {
+            self.run_machine(index);
+        }
+        self.network.tick();
+        self.check_tick();
+        host::advance();
+    }
+
+    fn run_machine(&mut self, index: usize) {
+        let machine = &mut self.machines[index];
+        machine.host.lock().disk.is_full = now() < machine.full_until;
+
+        if machine.process.is_none() && machine.starts_at.is_some_and(|at| at <= now()) {
+            note(format!("m{index} starts"));
+            machine.process = Some(Process::start(machine.host, self.deployment.clone()));
+            machine.started_at = now();
+        }
+        let Some(process) = &machine.process else {
+            return;
+        };
+        if now() < machine.paused_until {
+            return;
+        }
+
+        process.tick();
+        if machine.host.has_crashed() {
+            note(format!("m{index} crashes"));
+            self.stop(index, Crash::Kill);
+        } else if let Some(exit) = process.exit() {
+            note(format!("m{index} exits: {exit:?}"));
+            self.check_exit(index, &exit);
+            self.stop(index, Crash::Kill);
+            self.follow_advice(index, &exit);
+        }
+    }
+
+    /// Does what the manual tells an operator to do after this exit.
+    fn follow_advice(&mut self, index: usize, exit: &Exit) {
+        match exit {
+            Exit::Terminated => {}
+            Exit::Other(_) => self.machines[index].starts_at = Some(now() + 1_000),
+            Exit::Forked | Exit::SetBack => self.machines[index].starts_at = None,
+            Exit::Damaged | Exit::Differs => self.replace_disk(index),
+            Exit::Removed | Exit::Cloned => {
+                let machine = &mut self.machines[index];
+                machine.host.lock().disk.load(&Image::default());
+                machine.snapshots.clear();
+                machine.evidence = Evidence::default();
+                machine.starts_at = None;
+                machine.is_spare = true;
+            }
+        }
+    }
+
+    /// Ends the process of a machine, if it has one, and returns what is on its disk.
+    pub fn stop(&mut self, index: usize, crash: Crash) -> Image {
+        let machine = &mut self.machines[index];
+        let image = {
+            let disk = &mut machine.host.lock().disk;
+            disk.fuse = None;
+            disk.wreck.take().unwrap_or_else(|| disk.image_after(crash))
+        };
+
+        // Destructors can still write to files and sockets. Both are replaced afterwards.
+        machine.process = None;
+        machine.paused_until = 0;
+        machine.host.lock().disk.load(&image);
+        self.network.reset(index);
+        self.checks.disturb_until(now());
+        image
+    }
+}
