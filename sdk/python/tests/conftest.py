@@ -26,7 +26,7 @@ class Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
-    do_POST = do_GET
+    do_DELETE = do_POST = do_GET
 
     def read_body(self):
         if not self.headers["Transfer-Encoding"]:

@@ -1,10 +1,11 @@
-"""Live API tokens from an Evermint cluster.
+"""Live API tokens from an Evermint cluster, and sandboxes for tasks.
 
 The adapters are modules named after their libraries: `evermint.httpx`, `evermint.requests`, `evermint.google`,
 `evermint.azure`, `evermint.boto3`, `evermint.openai` and `evermint.anthropic`.
 """
 
 from ._errors import ConfigurationError, EvermintError, LoginRequiredError, RefusedError, UnavailableError
+from ._sandbox import Sandbox
 from ._source import TokenSource
 from ._token import Token
 
@@ -13,6 +14,7 @@ __all__ = [
     "EvermintError",
     "LoginRequiredError",
     "RefusedError",
+    "Sandbox",
     "Token",
     "TokenSource",
     "UnavailableError",

@@ -10,7 +10,7 @@ class ConfigurationError(EvermintError, ValueError):
 
 
 class RefusedError(EvermintError):
-    """The cluster refuses the login, or knows no such token. A retry does not help."""
+    """The cluster refuses the credentials or the request. A retry does not help."""
 
     def __init__(self, message: str, reason: str) -> None:
         super().__init__(message, reason)
@@ -38,4 +38,4 @@ class LoginRequiredError(RefusedError):
 
 
 class UnavailableError(EvermintError):
-    """No replica gave a live token in time. The message has the problem of each one."""
+    """No replica served the request in time. The message has the problem of each one."""

@@ -1,0 +1,80 @@
+"""Requests to the cluster's JSON API, with failover between replicas."""
+
+import logging
+import ssl
+import time
+from dataclasses import dataclass
+from typing import Any
+
+import httpx
+
+from ._config import Login
+from ._errors import RefusedError, UnavailableError
+from ._shared import Replicas
+
+logger = logging.getLogger("evermint")
+
+CONNECT_TIMEOUT = 2.0
+# A write can wait for an election, and an environment for a user's first token.
+ATTEMPT_TIMEOUT = 20.0
+# Seconds between two rounds over all replicas.
+ROUND_PAUSE = 0.25
+
+
+@dataclass(frozen=True)
+class Api:
+    replicas: Replicas
+    login: Login
+    tls: ssl.SSLContext
+    workspace: str
+    timeout: float
+
+    def request(self, method: str, path: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+        """Sends a request to one replica after the other until one serves or refuses it. It may run more than once."""
+        deadline = time.monotonic() + self.timeout
+        problems: dict[str, str] = {}
+        attempts = 0
+
+        while (left := deadline - time.monotonic()) > 0:
+            index = self.replicas.preferred
+            url = self.replicas.urls[index]
+            try:
+                return self._attempt(method, url + path, body, min(left, ATTEMPT_TIMEOUT))
+            except (httpx.HTTPError, UnavailableError) as error:
+                problems[url] = str(error) or type(error).__name__
+
+            logger.warning("%s: %s", url, problems[url])
+            self.replicas.avoid(index)
+            attempts += 1
+            if attempts % len(self.replicas.urls) == 0:
+                time.sleep(ROUND_PAUSE)
+
+        causes = "; ".join(f"{url}: {problem}" for url, problem in problems.items())
+        raise UnavailableError(f"no replica served {method} {path} in time ({causes})")
+
+    def _attempt(self, method: str, url: str, body: dict[str, Any] | None, timeout: float) -> dict[str, Any]:
+        workspace = {"workspace": self.workspace}
+        response = httpx.request(
+            method,
+            url,
+            params=workspace if body is None else None,
+            json=None if body is None else body | workspace,
+            headers=self.login.headers(),
+            timeout=httpx.Timeout(timeout, connect=min(timeout, CONNECT_TIMEOUT)),
+            verify=self.tls,
+            trust_env=False,
+        )
+
+        try:
+            content = response.json()
+        except ValueError:
+            content = None
+        if not isinstance(content, dict):
+            raise UnavailableError(f"status {response.status_code}, and the response is not from Evermint")
+        if response.is_success:
+            return content
+
+        message = str(content.get("error_description", f"status {response.status_code}"))
+        if response.is_server_error or "retry-after" in response.headers:
+            raise UnavailableError(message)
+        raise RefusedError(message, str(content.get("error", "unknown")))
