@@ -305,3 +305,63 @@ tests:
             exp_annotations:
               summary: The check disk has a warning
               runbook: docs/guides/alerts.md#checks
+
+  - name: Prometheus cannot reach the agent
+    interval: 30s
+    input_series:
+      - series: up{job="evermint-agent",instance="a"}
+        values: 1x10 0x90
+    alert_rule_test:
+      - { alertname: EvermintAgentDown, eval_time: 4m }
+      - alertname: EvermintAgentDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: evermint-agent, instance: a }
+            exp_annotations:
+              summary: Prometheus cannot reach the agent a
+              runbook: docs/guides/alerts.md#shared-agents
+
+  - name: The agent has lost the cluster and cannot admit new sandboxes
+    interval: 30s
+    input_series:
+      - series: evermint_agent_disconnected{job="evermint-agent",instance="a"}
+        values: 0x10 1x90
+    alert_rule_test:
+      - { alertname: EvermintAgentDisconnected, eval_time: 4m }
+      - alertname: EvermintAgentDisconnected
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: evermint-agent, instance: a }
+            exp_annotations:
+              summary: The agent a has lost the cluster and cannot admit new sandboxes
+              runbook: docs/guides/alerts.md#shared-agents
+
+  - name: The agent gets no updates for a running sandbox
+    interval: 30s
+    input_series:
+      - series: evermint_agent_staleness_seconds{job="evermint-agent",instance="a"}
+        values: 15x10 30+30x90
+    alert_rule_test:
+      - { alertname: EvermintAgentStale, eval_time: 4m }
+      - alertname: EvermintAgentStale
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: evermint-agent, instance: a }
+            exp_annotations:
+              summary: The agent a gets no updates for a running sandbox
+              runbook: docs/guides/alerts.md#shared-agents
+
+  - name: Calls through the agent are missing in the record
+    interval: 30s
+    input_series:
+      - series: evermint_agent_unreported_total{job="evermint-agent",instance="a"}
+        values: 0x10 1+1x90
+    alert_rule_test:
+      - { alertname: EvermintAgentLosesCalls, eval_time: 4m }
+      - alertname: EvermintAgentLosesCalls
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: evermint-agent, instance: a }
+            exp_annotations:
+              summary: Calls through the agent a are missing in the record
+              runbook: docs/guides/alerts.md#shared-agents

@@ -85,9 +85,9 @@ groups:
       # Dead replicas report nothing. A job counts as a cluster if it was one within a day, or has the name.
       - alert: EvermintDown
         expr: >-
-          group by (job) (last_over_time(evermint_build_info[1d]) or up{job=~".*evermint.*"})
+          group by (job) (last_over_time(evermint_build_info[1d]) or up{job=~".*evermint.*", job!~".*-agent"})
           unless on (job) evermint_ready == 1
-          or absent(last_over_time(evermint_build_info[1d])) unless on () up{job=~".*evermint.*"}
+          or absent(last_over_time(evermint_build_info[1d])) unless on () up{job=~".*evermint.*", job!~".*-agent"}
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -170,3 +170,35 @@ groups:
         annotations:
           summary: The check {{ $labels.check }} has a warning
           runbook: docs/guides/alerts.md#checks
+
+      - alert: EvermintAgentDown
+        expr: up{job=~".*evermint.*-agent"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Prometheus cannot reach the agent {{ $labels.instance }}
+          runbook: docs/guides/alerts.md#shared-agents
+
+      - alert: EvermintAgentDisconnected
+        expr: evermint_agent_disconnected == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The agent {{ $labels.instance }} has lost the cluster and cannot admit new sandboxes
+          runbook: docs/guides/alerts.md#shared-agents
+
+      - alert: EvermintAgentStale
+        expr: evermint_agent_staleness_seconds > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: The agent {{ $labels.instance }} gets no updates for a running sandbox
+          runbook: docs/guides/alerts.md#shared-agents
+
+      - alert: EvermintAgentLosesCalls
+        expr: increase(evermint_agent_unreported_total[15m]) > 0 or increase(evermint_agent_unlogged_total[15m]) > 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: Calls through the agent {{ $labels.instance }} are missing in the record
+          runbook: docs/guides/alerts.md#shared-agents

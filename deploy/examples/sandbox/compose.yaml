@@ -21,7 +21,8 @@ services:
     secrets: [agent-ca, agent-secret, cluster-ca]
     networks: [default, sandboxes]
     restart: unless-stopped
-    stop_grace_period: 40s
+    # 30 seconds of --shutdown-grace, and 15 to report the last calls.
+    stop_grace_period: 45s
     healthcheck:
       test: ["CMD", "bash", "-c", "</dev/tcp/127.0.0.1/7480"]
       interval: 2s

@@ -118,6 +118,8 @@ agent:
   replicas: 2
   # Secret with `ca.pem` of `evermint agent init`. Its files are in /etc/evermint/agent.
   secretName: evermint-agent
+  # How long running calls may take to finish when a pod stops. The pod's termination period follows it.
+  shutdownGrace: 5m
   # More options of `evermint agent serve`, such as --allow-host=pypi.org.
   extraArgs: []
   resources:
@@ -129,6 +131,8 @@ agent:
   sandboxDns:
     - namespaceSelector: { matchLabels: { kubernetes.io/metadata.name: kube-system } }
       podSelector: { matchLabels: { k8s-app: kube-dns } }
+  # Peers that may connect to these pods, such as your orchestrator; nobody if empty.
+  sandboxIngress: []
 
 networkPolicy:
   enabled: true

@@ -108,6 +108,16 @@ fn the_shared_agent_has_no_key_of_the_replicas_and_sandboxes_have_a_fence() {
     let fences = objects
         .iter()
         .filter(|o| o["spec"]["policyTypes"][0] == "Egress");
+    for fence in fences.clone() {
+        assert_eq!(fence["spec"]["policyTypes"][1], "Ingress");
+        assert!(fence["spec"]["ingress"].is_null());
+    }
+
+    // The values give --shutdown-grace 1h30m in extraArgs.
+    let agent = &pod("Deployment")["spec"];
+    assert_eq!(agent["terminationGracePeriodSeconds"], 5 + 5_400 + 15);
+    assert_eq!(agent.to_string().matches("--shutdown-grace").count(), 1);
+
     assert_eq!(
         Vec::from_iter(fences.map(|o| &o["metadata"]["namespace"])),
         ["tasks", "more-tasks"]

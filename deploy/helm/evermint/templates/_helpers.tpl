@@ -36,3 +36,19 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- toYaml $fields }}
 {{- end -}}
+
+{{/* The value of an option in a list of arguments; empty if it is not there. */}}
+{{- define "evermint.option" -}}
+{{- $found := regexFind (printf "%s[=\n].+" (first .)) (join "\n" (last .)) }}
+{{- $found | trimPrefix (first .) | trimPrefix "=" | trim }}
+{{- end -}}
+
+{{/* A duration such as 1h30m in seconds, rounded up. */}}
+{{- define "evermint.seconds" -}}
+{{- $units := dict "ms" 0.001 "m" 60 "h" 3600 "d" 86400 }}
+{{- $sum := 0 }}
+{{- range regexFindAll "[0-9.]+ *(ms|[smhd])?" . -1 }}
+{{- $sum = addf $sum (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .) | default 1)) }}
+{{- end }}
+{{- ceil $sum | int }}
+{{- end -}}

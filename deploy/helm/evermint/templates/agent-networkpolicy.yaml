@@ -17,10 +17,13 @@ spec:
         - namespaceSelector:
             matchExpressions: [{ key: kubernetes.io/metadata.name, operator: In, values: {{ toJson $namespaces }} }]
           podSelector: { matchLabels: { evermint-sandbox: "true" } }
-    {{- with .Values.networkPolicy.monitoring }}
     - ports: [{ port: metrics }]
-      from: {{- toYaml . | nindent 8 }}
-    {{- end }}
+      from:
+        - podSelector:
+            matchLabels: {{- include "evermint.agentSelector" . | nindent 14 }}
+        {{- with .Values.networkPolicy.monitoring }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
 {{- range $namespaces }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -31,7 +34,12 @@ metadata:
   labels: {{- include "evermint.labels" $ | nindent 4 }}
 spec:
   podSelector: { matchLabels: { evermint-sandbox: "true" } }
-  policyTypes: [Egress]
+  # A sandbox could also send data out over a connection that another pod opens.
+  policyTypes: [Egress, Ingress]
+  {{- with $agent.sandboxIngress }}
+  ingress:
+    - from: {{- toYaml . | nindent 8 }}
+  {{- end }}
   egress:
     - ports: [{ port: 7480 }]
       to:

@@ -4,6 +4,11 @@
 {{- $name := printf "%s-agent" $cluster }}
 {{- $selector := include "evermint.agentSelector" . }}
 {{- $labels := merge (fromYaml $selector) (include "evermint.labels" . | fromYaml) }}
+{{- /* An option in extraArgs takes precedence, and must not appear twice. */}}
+{{- $givenGrace := include "evermint.option" (list "--shutdown-grace" $agent.extraArgs) }}
+{{- $givenDelay := include "evermint.option" (list "--shutdown-delay" $agent.extraArgs) }}
+{{- $grace := coalesce $givenGrace $agent.shutdownGrace "5m" }}
+{{- $delay := $givenDelay | default "5s" }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -27,8 +32,8 @@ spec:
     spec:
       serviceAccountName: {{ $name }}
       enableServiceLinks: false
-      # Running calls have 30 seconds to finish.
-      terminationGracePeriodSeconds: 45
+      # After the delay and the running calls, the agent needs up to 15 seconds to report and export the last calls.
+      terminationGracePeriodSeconds: {{ add (include "evermint.seconds" $delay) (include "evermint.seconds" $grace) 15 }}
       imagePullSecrets: {{- toYaml .Values.imagePullSecrets | nindent 8 }}
       {{- $pod := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "seccompProfile" (dict "type" "RuntimeDefault") }}
       securityContext: {{- include "evermint.overridden" (list $pod .Values.podSecurityContext) | nindent 8 }}
@@ -43,6 +48,13 @@ spec:
             - --listen=0.0.0.0:7480
             - --local-listen=0.0.0.0:7481
             - --metrics
+            - --peers={{ $name }}-peers.{{ .Release.Namespace }}.svc:7481
+            {{- if not $givenDelay }}
+            - --shutdown-delay={{ $delay }}
+            {{- end }}
+            {{- if not $givenGrace }}
+            - --shutdown-grace={{ $grace }}
+            {{- end }}
             {{- range until (int .Values.replicas) }}
             - --gateway=https://{{ $cluster }}-{{ . }}.{{ include "evermint.domain" $ }}:7443
             {{- end }}
@@ -57,9 +69,8 @@ spec:
             - { name: proxy, containerPort: 7480 }
             - { name: metrics, containerPort: 7481 }
           livenessProbe: { httpGet: { path: /healthz, port: metrics } }
-          readinessProbe: { httpGet: { path: /readyz, port: metrics } }
-          # The service sends new connections for a moment after a pod is told to stop.
-          lifecycle: { preStop: { exec: { command: [sleep, "5"] } } }
+          # With /readyz, an outage of the cluster would remove all pods from the service, and cut off running tasks.
+          readinessProbe: { httpGet: { path: /servingz, port: metrics }, periodSeconds: 3 }
           resources: {{- toYaml ($agent.resources | default dict) | nindent 12 }}
           {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
           securityContext: {{- include "evermint.overridden" (list $container .Values.securityContext) | nindent 12 }}
@@ -92,7 +103,23 @@ metadata:
   labels: {{- toYaml $labels | nindent 4 }}
 spec:
   selector: {{- $selector | nindent 4 }}
+  # During an outage of the cluster, only an agent that already knows a sandbox can serve it.
+  sessionAffinity: ClientIP
   ports: [{ name: proxy, port: 7480, targetPort: proxy }]
+---
+# Lets the agents find each other, and Prometheus find all of them.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-peers
+  labels:
+    {{- toYaml $labels | nindent 4 }}
+    app.kubernetes.io/component: peers
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {{- $selector | nindent 4 }}
+  ports: [{ name: metrics, port: 7481, targetPort: metrics }]
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
