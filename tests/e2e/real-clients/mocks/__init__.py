@@ -3,9 +3,9 @@
 from starlette.applications import Starlette
 from starlette.routing import Host, Router
 
-from . import issuers, models, narrowing, services
+from . import gateway, issuers, models, narrowing, services
 
-HOSTS = {**issuers.HOSTS, **models.HOSTS, **narrowing.HOSTS, **services.HOSTS}
+HOSTS = {**gateway.HOSTS, **issuers.HOSTS, **models.HOSTS, **narrowing.HOSTS, **services.HOSTS}
 
 
 def application():
