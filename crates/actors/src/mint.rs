@@ -169,6 +169,7 @@ async fn mint(
     task: &MintTask,
     admission: Option<Admission>,
 ) -> Result<SealedMint, Failure> {
+    let task = &with_ticket(app, task).await?;
     let order = order(app, task, admission)?;
     let key = task.credential.id.key.as_str();
     reach(Point::BeforeSend, key);
@@ -187,6 +188,39 @@ async fn mint(
         unused: unused.flatten(),
         ..sealed
     })
+}
+
+/// Waits until the local state has the ticket, which says whether the mint tests an amendment.
+///
+/// A follower can learn of the grant before it applies it. If it sent the stored secret then, its success would
+/// count for an amendment that the issuer has never seen.
+async fn with_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failure> {
+    let has_ticket = task
+        .credential
+        .ticket()
+        .is_some_and(|ticket| ticket.id == task.ticket);
+    if has_ticket || task.derivation.is_some() || !app.view.state().has(Feature::PendingAmendments)
+    {
+        return Ok(task.clone());
+    }
+
+    app.view
+        .reached(task.granted_by, task.deadline.budget / 2)
+        .await;
+    let state = app.view.state();
+    if let Some(credential) = state.credentials.get(&task.credential.id)
+        && let Some(ticket) = credential
+            .ticket()
+            .filter(|ticket| ticket.id == task.ticket)
+    {
+        return Ok(MintTask {
+            credential: credential.in_epoch(ticket.epoch),
+            ..task.clone()
+        });
+    }
+
+    let cause = "the ticket has ended, or has not reached this replica in time";
+    Err(failure(FailureClass::Unsent, cause.to_owned()))
 }
 
 /// Delays the retry of a mint whose response is stored: it may contain the new refresh token, and an operator needs

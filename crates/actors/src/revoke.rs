@@ -55,16 +55,24 @@ async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
         work.ok_or_else(|| failure(FailureClass::Unsent, "the revocation has ended".to_owned()))?;
     let mut result = attempt(app, task, work, None).await;
 
-    // The issuer may already expect a client secret that no user has tested yet.
+    // The issuer may already expect a client secret that no mint has tested yet.
+    if is_client_refused(&result) && !work.pending_material.is_empty() {
+        let mut amended = work.clone();
+        amended.material.append(&mut amended.pending_material);
+        result = attempt(app, task, &amended, None).await;
+    }
     for amendment in pending_amendments(app, task, work) {
-        if result
-            .as_ref()
-            .is_err_and(|failure| failure.kind == FailureKind::InvalidClient)
-        {
+        if is_client_refused(&result) {
             result = attempt(app, task, work, Some(amendment)).await;
         }
     }
     result
+}
+
+fn is_client_refused(result: &Result<(), Failure>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|failure| failure.kind == FailureKind::InvalidClient)
 }
 
 fn pending_amendments(app: &AppState, task: &RevokeTask, work: &Work) -> Vec<Position> {

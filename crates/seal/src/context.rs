@@ -126,7 +126,8 @@ impl<'a> From<&'a Place> for Context<'a> {
             Place::WebhookKey(id) | Place::FormerWebhookKey(id) => Self::Webhook { id: *id },
             Place::ClusterCa | Place::NextClusterCa => Self::ClusterCa,
             // Revoked values were moved without resealing.
-            Place::RevokedMaterial { revocation, name } => {
+            Place::RevokedMaterial { revocation, name }
+            | Place::RevokedPendingMaterial { revocation, name } => {
                 Self::material(&revocation.credential, name)
             }
             Place::RevokedToken { revocation, .. } => {

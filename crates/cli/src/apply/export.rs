@@ -12,9 +12,10 @@ use evermint_proto::v1::replay_policy::Kind as Replay;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use super::connector;
 use super::format::{
-    Attached, Attachment, Client, Connector, Document, Identity, Provider, Receiver, Refresh,
-    Refreshes, Route, Sandbox, SecretRef, Webhook,
+    Attached, Attachment, Client, Document, Identity, Provider, Receiver, Refresh, Refreshes,
+    Route, Sandbox, SecretRef, Webhook,
 };
 use crate::common::context::ClientContext;
 use crate::common::out::OutputFormat;
@@ -88,7 +89,7 @@ pub async fn export(args: ListArgs, client: &ClientContext) -> Result<()> {
         document.connectors.extend(
             resource
                 .connector
-                .map(|c| connector(c, &workspace, &mut variables)),
+                .map(|c| connector::exported(c, &workspace, &mut variables)),
         );
         document.webhooks.extend(
             resource
@@ -116,10 +117,10 @@ pub async fn export(args: ListArgs, client: &ClientContext) -> Result<()> {
 
 /// Gives each secret a variable of its own.
 #[derive(Default)]
-struct Variables(BTreeSet<String>);
+pub(super) struct Variables(BTreeSet<String>);
 
 impl Variables {
-    fn reference(&mut self, parts: [&str; 3]) -> SecretRef {
+    pub(super) fn reference(&mut self, parts: [&str; 3]) -> SecretRef {
         let text = parts.join("_").to_ascii_uppercase();
         let text = text
             .trim_start_matches('_')
@@ -142,7 +143,7 @@ impl Variables {
     }
 }
 
-fn time(ms: u64) -> String {
+pub(super) fn time(ms: u64) -> String {
     match ms {
         0 => String::new(),
         ms => Time::millis(ms).to_string(),
@@ -209,28 +210,6 @@ fn provider(stored: v1::DeclaredProvider, workspace: &str, variables: &mut Varia
     }
 }
 
-fn connector(
-    stored: v1::CreateConnectorRequest,
-    workspace: &str,
-    variables: &mut Variables,
-) -> Connector {
-    let mut reference = |name: &str| variables.reference([workspace, &stored.name, name]);
-    Connector {
-        refresh: stored
-            .refresh
-            .map(|stored| Box::new(refresh(stored, &mut reference))),
-        name: stored.name,
-        r#type: stored.r#type,
-        config: stored.config,
-        credentials: BTreeMap::new(),
-        scopes: stored.scopes,
-        return_to: stored.return_to,
-        app_name: stored.app_name,
-        connect_url: stored.connect_url,
-        keep_alive: time(stored.keep_alive_ms),
-    }
-}
-
 fn webhook(
     stored: v1::CreateWebhookRequest,
     workspace: &str,
@@ -249,7 +228,7 @@ fn webhook(
     }
 }
 
-fn refresh(
+pub(super) fn refresh(
     stored: v1::ConfigureRefreshRequest,
     reference: &mut impl FnMut(&str) -> SecretRef,
 ) -> Refresh {
@@ -270,6 +249,7 @@ fn refresh(
         refresh_before: time(stored.refresh_before_ms.unwrap_or(0)),
         not_before: time(stored.not_before_ms.unwrap_or(0)),
         max_lifetime: time(stored.max_lifetime_ms.unwrap_or(0)),
+        ignore_profile_timing: stored.ignore_profile_timing,
         material: stored.material,
         secret_material: secrets
             .map(|name| (name.clone(), reference(name)))

@@ -9,9 +9,10 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::connector::Connector;
 use super::schema_types::{Name, Narrowing, Profile, Scalar};
 
-type Map = BTreeMap<String, String>;
+pub(super) type Map = BTreeMap<String, String>;
 
 /// One document of the files of `evermint apply`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -161,6 +162,9 @@ pub(super) struct Refresh {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minLength" = 1))]
     pub(super) max_lifetime: String,
+    /// Leaves omitted timing settings unset instead of taking the profile's defaults.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) ignore_profile_timing: bool,
     /// Material that is not secret.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Scalar>")]
@@ -335,46 +339,6 @@ pub(super) struct Client {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Narrowing>", extend("minProperties" = 1))]
     pub(super) narrow: BTreeMap<String, Map>,
-}
-
-/// A connector, as for `connector create`. Its users are not declared.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(default, deny_unknown_fields)]
-#[schemars(rename = "connector", extend("required" = ["name", "type"]))]
-pub(super) struct Connector {
-    /// Name within the workspace.
-    #[serde(skip_serializing_if = "is_default")]
-    #[schemars(with = "Name")]
-    pub(super) name: String,
-    /// The id or an alias of a profile.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) r#type: String,
-    /// Settings that are not secret.
-    #[serde(skip_serializing_if = "is_default")]
-    #[schemars(with = "BTreeMap<String, Scalar>")]
-    pub(super) config: Map,
-    /// The secrets of the app.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) credentials: BTreeMap<String, SecretRef>,
-    #[serde(skip_serializing_if = "is_default")]
-    #[schemars(with = "Box<Refresh>")]
-    pub(super) refresh: Option<Box<Refresh>>,
-    /// The scopes that each user grants.
-    #[serde(skip_serializing_if = "is_default")]
-    #[schemars(extend("minItems" = 1))]
-    pub(super) scopes: Vec<String>,
-    /// The addresses to which a login may return.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) return_to: Vec<String>,
-    /// The page of your app where a user connects.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) connect_url: String,
-    /// The name of your app on the hosted pages.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) app_name: String,
-    /// Refreshes a connection that nobody reads after this time.
-    #[serde(skip_serializing_if = "is_default")]
-    pub(super) keep_alive: String,
 }
 
 /// A webhook.

@@ -1,6 +1,7 @@
 //! `evermint apply`, `diff` and `export`: the objects of a cluster as files.
 
 mod conflicts;
+mod connector;
 pub mod export;
 mod files;
 mod format;

@@ -9,8 +9,8 @@ use evermint_proto::v1::create_client_request::Login;
 use jiff::Timestamp;
 
 use super::format::{
-    Attached, Attachment, Client, Connector, Identity, Provider, Receiver, Refresh, Refreshes,
-    Route, Sandbox, SecretRef, Webhook,
+    Attached, Attachment, Client, Identity, Provider, Receiver, Refresh, Refreshes, Route, Sandbox,
+    SecretRef, Webhook,
 };
 use super::secrets::Secrets;
 use crate::refresh::replay_policy;
@@ -30,7 +30,7 @@ fn parsed<T>(
     parsed.map_err(|error| (field.to_owned(), format!("{field}: {error:#}")))
 }
 
-fn millis(field: &str, text: &str) -> Converted<Option<u64>> {
+pub(super) fn millis(field: &str, text: &str) -> Converted<Option<u64>> {
     parsed(field, text, |text| Ok(text.parse::<Time>()?.as_millis()))
 }
 
@@ -109,46 +109,6 @@ pub(super) fn provider(
     })
 }
 
-pub(super) fn connector(
-    given: Connector,
-    secrets: &mut Secrets,
-    dir: &Path,
-) -> Converted<v1::Resource> {
-    let app = Provider {
-        credentials: given.credentials,
-        refresh: given.refresh.map(Refreshes::One),
-        ..Default::default()
-    };
-    let mut app = provider(app, secrets, dir)?.provider.unwrap_or_default();
-    if app
-        .refreshes
-        .iter()
-        .any(|refresh| !refresh.scopes.is_empty())
-    {
-        return Err((
-            "refresh.scopes".to_owned(),
-            "scopes belong to the connector, not to its refresh".to_owned(),
-        ));
-    }
-    let connector = Some(v1::CreateConnectorRequest {
-        name: given.name,
-        r#type: given.r#type,
-        config: given.config,
-        credentials: app.credentials,
-        refresh: app.refreshes.pop(),
-        scopes: given.scopes,
-        return_to: given.return_to,
-        app_name: given.app_name,
-        connect_url: given.connect_url,
-        keep_alive_ms: millis("keep_alive", &given.keep_alive)?.unwrap_or(0),
-        ..Default::default()
-    });
-    Ok(v1::Resource {
-        connector,
-        ..Default::default()
-    })
-}
-
 pub(super) fn webhook(
     given: Webhook,
     secrets: &mut Secrets,
@@ -187,6 +147,7 @@ fn refresh(
         refresh_before_ms: millis("refresh_before", &given.refresh_before)?,
         not_before_ms: millis("not_before", &given.not_before)?,
         max_lifetime_ms: millis("max_lifetime", &given.max_lifetime)?,
+        ignore_profile_timing: given.ignore_profile_timing,
         ..Default::default()
     };
     for (name, at) in given.material_expires_at {

@@ -313,6 +313,7 @@ impl ConfigureArgs {
             refresh_before_ms: self.refresh_before.map(Time::as_millis),
             not_before_ms: self.not_before.map(Time::as_millis),
             max_lifetime_ms: self.max_lifetime.map(Time::as_millis),
+            ignore_profile_timing: false,
             expires_at_ms: self.credential_expires_at,
         })
     }

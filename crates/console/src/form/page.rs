@@ -118,7 +118,7 @@ impl Form {
                 problems.push(error.to_string());
                 continue;
             };
-            if is_misplaced_secret(error) {
+            if error.is_misplaced_secret {
                 field.value.clear();
             }
             field.problem = format!("{} {}", field.label, error.problem);
@@ -151,11 +151,6 @@ fn is_about(error: &FieldError, field: &Field) -> bool {
                 .split_once('.')
                 .is_some_and(|(_, own)| own == key)
         })
-}
-
-/// Whether the API has found a secret in a field that is not for secrets.
-fn is_misplaced_secret(error: &FieldError) -> bool {
-    error.problem.contains("give it as a credential")
 }
 
 /// SHA-256 of several texts, in hex.

@@ -200,15 +200,9 @@ impl Tx<'_> {
     /// Keeps the index of tokens current, and the spent tokens of a refresh that is deleted.
     pub(super) fn index_tokens(&mut self, was: Option<&Credential>, is: Option<&Credential>) {
         self.state.spent.update(was, is);
-        let is_deleted =
-            is.is_none_or(|is| is.refresh.is_none()) && self.state.has(Feature::KnownTokens);
+
         let Some(was) = was else { return };
-        if !is_deleted || (was.is_connection() && !self.state.has(Feature::ConnectionCleanup)) {
-            return;
-        }
-        let provider = self.state.providers.get(&was.id.provider);
-        let Some(retired) = RetiredTokens::of(was, provider.and_then(|provider| provider.user()))
-        else {
+        let Some(retired) = self.retired_tokens(was, is) else {
             return;
         };
 
@@ -222,6 +216,27 @@ impl Tx<'_> {
         index.set_retired((now + RETIRED_FOR, was.id.clone()), Some(retired));
         self.touched
             .insert(Key::RetiredTokens(now + RETIRED_FOR, was.id.clone()));
+    }
+
+    /// The tokens that the cluster must still recognize after a credential has changed from `was` to `is`.
+    fn retired_tokens(&self, was: &Credential, is: Option<&Credential>) -> Option<RetiredTokens> {
+        let feature = if was.is_connection() {
+            Feature::ConnectionCleanup
+        } else {
+            Feature::KnownTokens
+        };
+        if !self.state.has(feature) {
+            return None;
+        }
+
+        let user = || self.state.providers.get(&was.id.provider)?.user();
+        match is.and_then(|is| is.refresh.as_ref()) {
+            None => RetiredTokens::of(was, user()),
+            Some(new) if new.epoch != was.refresh.as_ref()?.epoch => {
+                RetiredTokens::of_replaced_login(was, user()?)
+            }
+            Some(_) => None,
+        }
     }
 
     pub(super) fn rename_provider(

@@ -80,6 +80,13 @@ pub enum Place {
         /// The name of the secret.
         name: String,
     },
+    /// One secret of the amendment that was pending when a revocation began.
+    RevokedPendingMaterial {
+        /// The record that stores the secret.
+        revocation: RevocationId,
+        /// The name of the secret.
+        name: String,
+    },
     /// One item of the material to which a refresh [may return](crate::change::Undo).
     UndoMaterial {
         /// The record that stores the material.
@@ -377,6 +384,7 @@ fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Seale
     work.into_iter().flat_map(move |work| {
         let Work {
             material,
+            pending_material,
             tokens,
             config: _,
             awaits: _,
@@ -403,7 +411,11 @@ fn of_revocation(revocation: &Revocation) -> impl Iterator<Item = (Place, &Seale
             let revocation = id.clone();
             (Place::RevokedToken { revocation, index }, sealed)
         });
-        material.chain(tokens)
+        let pending = pending_material.iter().map(|(name, sealed)| {
+            let (revocation, name) = (id.clone(), name.clone());
+            (Place::RevokedPendingMaterial { revocation, name }, sealed)
+        });
+        material.chain(tokens).chain(pending)
     })
 }
 

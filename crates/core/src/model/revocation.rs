@@ -156,6 +156,9 @@ pub struct Work {
     /// Whether it is held until the last other holder of its account leaves.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_deferred: bool,
+    /// The secrets of an amendment that was still pending. They are tried if the issuer refuses the stored client.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub pending_material: BTreeMap<String, Sealed>,
 }
 
 /// The right to make one attempt.

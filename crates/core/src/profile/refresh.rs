@@ -43,6 +43,8 @@ pub struct RefreshRequest {
     pub replay: Option<ReplayPolicy>,
     /// When tokens are replaced.
     pub timing: RefreshTiming,
+    /// Whether the gaps in `timing` stay unset instead of taking the profile's defaults.
+    pub ignores_profile_timing: bool,
 }
 
 /// The completed configuration.
@@ -367,7 +369,11 @@ impl Profile {
                 material_ends: request.material_ends,
                 outputs,
                 replay: request.replay.unwrap_or(spec.replay),
-                timing: request.timing.or(spec.timing()),
+                timing: if request.ignores_profile_timing {
+                    request.timing
+                } else {
+                    request.timing.or(spec.timing())
+                },
                 ..RefreshConfig::new(spec.strategy, token_url)
             },
         }

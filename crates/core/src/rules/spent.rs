@@ -97,6 +97,17 @@ pub struct RetiredTokens {
 }
 
 impl RetiredTokens {
+    /// The token that a new login replaces. An old import file may still contain it after the user has disconnected.
+    pub(crate) fn of_replaced_login(credential: &Credential, user: &UserId) -> Option<Self> {
+        let refresh = credential.refresh.as_ref()?;
+        let key = disconnect_key(credential.lasting_token()?, refresh.connector()?, user);
+        Some(Self {
+            workspace: credential.workspace.clone(),
+            issuer: issuer(&refresh.config),
+            keys: vec![key],
+        })
+    }
+
     pub(crate) fn of(credential: &Credential, user: Option<&UserId>) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
         let spent = tokens(credential).filter(|(token, _)| refresh.has_spent(*token));

@@ -122,6 +122,9 @@ pub struct MintTask {
     pub ticket: TicketId,
     /// Time limit of the connection. Check it again directly before sending the request.
     pub deadline: Deadline,
+    /// A position at which the state has the ticket.
+    /// The owner's own state may be behind it.
+    pub granted_by: Position,
     /// The credential at the time of the grant, with configuration and sealed material.
     pub credential: Arc<Credential>,
     /// Set if the token is for a derived credential.
@@ -312,6 +315,7 @@ impl Owner {
                         self.failures = 0;
                         out.push(Action::Mint(MintTask {
                             ticket: flight.ticket,
+                            granted_by: self.min_position,
                             deadline: flight.deadline,
                             derivation: facts.derivation(&credential, flight.borrower.as_ref()),
                             credential,

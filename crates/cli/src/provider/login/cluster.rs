@@ -4,7 +4,6 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use evermint_core::field::FieldError;
-use evermint_core::profile::RefreshSpec;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 
@@ -37,7 +36,7 @@ pub(super) async fn plan(
         .gateways
         .checked(request)
         .await?
-        .map_err(|errors| incomplete(&draft.spec, &errors))
+        .map_err(|errors| incomplete(draft, &errors))
 }
 
 /// Creates or changes the provider, and waits for its first token.
@@ -72,15 +71,16 @@ pub(super) async fn store(
 }
 
 /// The problems of a request, with the options for their fields.
-fn incomplete(spec: &RefreshSpec, errors: &[FieldError]) -> anyhow::Error {
+fn incomplete(draft: &Draft, errors: &[FieldError]) -> anyhow::Error {
     let (mut problems, mut options) = (Vec::new(), Vec::new());
-    for FieldError { field, problem } in errors {
+    for FieldError { field, problem, .. } in errors {
         let field = field.split('"').nth(1).unwrap_or(field);
         problems.push(format!("{field} {problem}"));
-        if let Some(material) = spec
+        if let Some(material) = draft
+            .spec
             .material
             .iter()
-            .find(|m| m.name == field && problem.contains("missing"))
+            .find(|m| m.name == field && draft.given(field).is_none())
         {
             let name = material.aliases.first().unwrap_or(&material.name);
             options.push(if material.secret {
@@ -88,7 +88,7 @@ fn incomplete(spec: &RefreshSpec, errors: &[FieldError]) -> anyhow::Error {
             } else {
                 format!("--config {name}=VALUE")
             });
-        } else if field == "token_url" && problem.contains("missing") {
+        } else if field == "token_url" && draft.token_url.is_none() {
             options.push("--token-url URL".to_owned());
         }
     }

@@ -138,6 +138,12 @@ impl Tx<'_> {
                 revocation.stage = Stage::Open(work);
                 self.put_revocation(revocation);
             }
+            Place::RevokedPendingMaterial { revocation, name } => {
+                let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
+                replace(work.pending_material.get_mut(name)?)?;
+                revocation.stage = Stage::Open(work);
+                self.put_revocation(revocation);
+            }
             Place::RevokedToken { revocation, index } => {
                 let (mut revocation, mut work) = self.open_revocation(revocation).ok()?;
                 replace(work.tokens.get_mut(*index)?)?;

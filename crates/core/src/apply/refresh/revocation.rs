@@ -432,6 +432,7 @@ impl Tx<'_> {
             account: refresh.account().map(str::to_owned),
             token: None,
             is_deferred: false,
+            pending_material: pending_material(refresh),
         };
         work.start_at(due_at);
         work
@@ -587,4 +588,16 @@ fn is_final(class: FailureClass, work: &Work) -> bool {
         | FailureClass::Throttled
         | FailureClass::Unclear => false,
     }
+}
+
+/// The secrets of a pending amendment, unless they are meant for another client or endpoint.
+fn pending_material(refresh: &Refresh) -> BTreeMap<String, Sealed> {
+    let amendment = refresh.pending().and_then(|pending| pending.queue.last());
+    amendment
+        .filter(|new| {
+            new.config.has_client_of(&refresh.config)
+                && new.config.revoke_url == refresh.config.revoke_url
+        })
+        .map(|new| new.material.clone())
+        .unwrap_or_default()
 }

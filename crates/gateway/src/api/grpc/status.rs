@@ -5,7 +5,7 @@ use evermint_core::field::FieldError;
 use evermint_core::time::millis;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
-use tonic_types::{ErrorDetails, StatusExt as _};
+use tonic_types::{ErrorDetails, FieldViolation, StatusExt as _};
 
 use crate::error::Error;
 
@@ -19,12 +19,15 @@ pub const RETRY: &str = "grpc-retry-pushback-ms";
 /// The header that holds the code of a call that failed at once.
 const GRPC_STATUS: &str = "grpc-status";
 
+/// The reason of a field violation for a secret in a public field.
+const MISPLACED_SECRET: &str = "MISPLACED_SECRET";
+
 impl From<Error> for Status {
     fn from(error: Error) -> Self {
         let code = error.code();
         let mut details = ErrorDetails::new();
-        for field in error.fields {
-            details.add_bad_request_violation(field.field, field.problem);
+        if !error.fields.is_empty() {
+            details.set_bad_request(Vec::from_iter(error.fields.into_iter().map(violation)));
         }
         if code == Code::ResourceExhausted {
             details.set_retry_info(error.retry_after);
@@ -43,6 +46,14 @@ impl From<Error> for Status {
     }
 }
 
+fn violation(error: FieldError) -> FieldViolation {
+    let mut violation = FieldViolation::new(error.field, error.problem);
+    if error.is_misplaced_secret {
+        MISPLACED_SECRET.clone_into(&mut violation.reason);
+    }
+    violation
+}
+
 /// The code in the headers of an answer. Streams can still fail later, in their trailers.
 pub(crate) fn code(headers: &HeaderMap) -> Code {
     let code = headers.get(GRPC_STATUS);
@@ -54,7 +65,11 @@ pub fn field_errors(status: &Status) -> Vec<FieldError> {
     let request = status.get_details_bad_request().into_iter();
     request
         .flat_map(|request| request.field_violations)
-        .map(|violation| FieldError::new(violation.field, violation.description))
+        .map(|violation| FieldError {
+            is_misplaced_secret: violation.reason == MISPLACED_SECRET,
+            field: violation.field,
+            problem: violation.description,
+        })
         .collect()
 }
 
@@ -65,7 +80,13 @@ mod tests {
 
     #[test]
     fn a_status_carries_the_invalid_fields_for_clients() {
-        let problems = vec![FieldError::new("name", "must not be empty")];
+        let problems = vec![
+            FieldError::new("name", "must not be empty"),
+            FieldError {
+                is_misplaced_secret: true,
+                ..FieldError::new("config", "holds a key")
+            },
+        ];
         let status = Status::from(error::invalid(problems.clone()));
         assert_eq!(status.code(), Code::InvalidArgument);
         assert_eq!(field_errors(&status), problems);

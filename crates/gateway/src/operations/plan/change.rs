@@ -9,6 +9,7 @@ use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
 use uuid::Uuid;
 
+use super::connector::ConnectorChange;
 use crate::operations::login::deferred::DeferredLogin;
 use crate::validate::RequestValidator;
 
@@ -86,22 +87,6 @@ pub(crate) struct Change {
     pub(crate) exchanged: Option<FinishedLogin>,
     /// The problems of the first refresh that its decoding has found.
     pub(crate) problems: RequestValidator,
-}
-
-/// The part of a change that only connectors have.
-#[derive(Default)]
-pub(crate) struct ConnectorChange {
-    pub(crate) add_return_to: Vec<String>,
-    pub(crate) remove_return_to: Vec<String>,
-    pub(crate) connect_url: Option<String>,
-    /// 0 for the default.
-    pub(crate) keep_alive_ms: Option<u64>,
-    pub(crate) resume: bool,
-    /// The issuer has just registered the client of this change.
-    pub(crate) is_registration: bool,
-    pub(crate) app_name: Option<String>,
-    /// The checked tenant of the user whose login is planned.
-    pub(crate) tenant: BTreeMap<String, String>,
 }
 
 /// A value that an operator gives: a static credential or material.

@@ -143,9 +143,9 @@ impl Planner<'_> {
                 secrets.insert(name, validator.secret(field, text.to_string()));
                 continue;
             }
-            match public_text(value) {
+            match public_text(&field, value) {
                 Ok(value) => drop(public.insert(name, value)),
-                Err(problem) => validator.problem(field, problem),
+                Err(error) => validator.errors(vec![error]),
             }
         }
 

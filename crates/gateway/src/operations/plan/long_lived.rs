@@ -10,6 +10,7 @@ use Strategy::{
 };
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use evermint_core::field::FieldError;
 use evermint_core::id::ProfileId;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::google_file::{self, GoogleFileType};
@@ -245,28 +246,29 @@ pub(crate) fn material_text(name: &str, value: &str) -> Zeroizing<String> {
 
 /// Checks a value that is stored as plain text and that every reader of the provider can see. From PEM with a
 /// certificate and its private key, only the certificates are kept.
-///
-/// # Errors
-/// The problem, as the rest of a sentence that begins with the field.
-pub(crate) fn public_text(value: String) -> Result<String, String> {
+pub(crate) fn public_text(field: &str, value: String) -> Result<String, FieldError> {
     if is_rounded(&value) {
-        return Err(
-            "is a number that a template or a spreadsheet has rounded; put it in quotes there, and give all of its digits"
-                .to_owned(),
-        );
+        let problem = "is a number that a template or a spreadsheet has rounded; put it in quotes there, and give all of its digits";
+        return Err(FieldError::new(field, problem));
     }
     let found = match LongLived::of(&value) {
         None | Some(LongLived::AwsKey | LongLived::IbmApiKey) => return Ok(value),
         Some(found) => found,
     };
+
     let certificates = certificates(&plain_text(&value));
-    match certificates.is_empty() {
-        true => Err(format!(
-            "holds {}, and anyone who may see the provider could read it here; give it as a credential or as secret material",
-            found.name()
-        )),
-        false => Ok(certificates),
+    if !certificates.is_empty() {
+        return Ok(certificates);
     }
+
+    let problem = format!(
+        "holds {}, and anyone who may see the provider could read it here; give it as a credential or as secret material",
+        found.name()
+    );
+    Err(FieldError {
+        is_misplaced_secret: true,
+        ..FieldError::new(field, problem)
+    })
 }
 
 /// Returns the certificates in a PEM text, without anything else.
@@ -396,16 +398,16 @@ mod tests {
             both,
             CERTIFICATE.to_owned(),
         ] {
-            assert_eq!(public_text(value).as_deref(), Ok(CERTIFICATE));
+            assert_eq!(public_text("config", value).as_deref(), Ok(CERTIFICATE));
         }
-        let chain = public_text(format!("{CERTIFICATE}{KEY}{CERTIFICATE}"));
+        let chain = public_text("config", format!("{CERTIFICATE}{KEY}{CERTIFICATE}"));
         assert_eq!(chain, Ok(CERTIFICATE.repeat(2)));
         assert_eq!(
-            public_text("eu-west4".to_owned()).as_deref(),
+            public_text("config", "eu-west4".to_owned()).as_deref(),
             Ok("eu-west4")
         );
         for value in [KEY.to_owned(), STANDARD.encode(KEY)] {
-            let problem = public_text(value).unwrap_err();
+            let problem = public_text("config", value).unwrap_err().problem;
             assert!(problem.contains("a private key"), "{problem}");
             assert!(!problem.contains("hunter2"), "{problem}");
         }

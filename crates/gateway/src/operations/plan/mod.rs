@@ -5,7 +5,7 @@
 
 pub(crate) mod change;
 mod check;
-mod connector;
+pub(crate) mod connector;
 pub(crate) mod diff;
 pub(crate) mod grant;
 mod identity;
@@ -17,6 +17,8 @@ mod material;
 mod normalize;
 pub(crate) mod refresh;
 mod settings;
+#[cfg(test)]
+mod tests;
 mod values;
 mod widening;
 

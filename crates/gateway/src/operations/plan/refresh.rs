@@ -71,6 +71,7 @@ pub(crate) fn stored_request(
         outputs: config.outputs.clone(),
         replay: Some(config.replay),
         timing: config.timing,
+        ignores_profile_timing: false,
         expires_at: None,
     })
 }
@@ -261,6 +262,7 @@ impl Planner<'_> {
             outputs: or(given.outputs, stored.outputs),
             replay: given.replay.or(stored.replay),
             timing: given.timing.or(stored.timing),
+            ignores_profile_timing: given.ignores_profile_timing,
             ..stored
         }
     }

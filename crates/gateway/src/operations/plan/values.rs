@@ -78,9 +78,9 @@ impl Planner<'_> {
             if deleted.contains(name) {
                 fields.problem(entry("delete_config", name), "is set by the same request");
             }
-            match public_text(std::mem::take(value)) {
+            match public_text(&entry("config", name), std::mem::take(value)) {
                 Ok(text) => *value = text,
-                Err(problem) => fields.problem(entry("config", name), problem),
+                Err(error) => fields.errors(vec![error]),
             }
         }
 

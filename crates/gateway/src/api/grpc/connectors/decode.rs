@@ -1,7 +1,6 @@
 //! Decodes the fields of requests about connectors and links.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -22,14 +21,8 @@ use crate::operations::connectors::connections::Grant;
 use crate::operations::login::address::web_address;
 use crate::validate::RequestValidator;
 
-/// Longest name of an app in bytes.
-const APP_NAME_MAX: usize = 100;
-
 /// Most scopes of a login.
 const SCOPES_MAX: usize = 64;
-
-/// The shortest and the longest keep-alive, in milliseconds.
-const KEEP_ALIVE_MS: RangeInclusive<u64> = 1_000..=365 * 86_400_000;
 
 pub(super) fn connector(
     fields: &mut RequestValidator,
@@ -84,16 +77,6 @@ pub(super) fn check_scopes(fields: &mut RequestValidator, field: &str, scopes: &
     }
 }
 
-pub(super) fn app_name(fields: &mut RequestValidator, name: &str) -> String {
-    if name.len() > APP_NAME_MAX || name.contains(char::is_control) {
-        fields.problem(
-            "app_name",
-            format_args!("must be one line of at most {APP_NAME_MAX} bytes"),
-        );
-    }
-    name.trim().to_owned()
-}
-
 /// Decodes the return addresses of a connector, in the form in which they are compared.
 pub(super) fn addresses(
     fields: &mut RequestValidator,
@@ -125,24 +108,6 @@ pub(super) fn return_to(
     parsed
         .map_err(|problem| fields.problem("return_to", problem))
         .ok()
-}
-
-pub(super) fn connect_url(fields: &mut RequestValidator, text: String) -> String {
-    match web_address(&text) {
-        _ if text.is_empty() => text,
-        Ok(url) => url.into(),
-        Err(problem) => {
-            fields.problem("connect_url", problem);
-            text
-        }
-    }
-}
-
-pub(super) fn keep_alive_ms(fields: &mut RequestValidator, ms: u64) -> u64 {
-    if ms != 0 && !KEEP_ALIVE_MS.contains(&ms) {
-        fields.problem("keep_alive_ms", "must be between one second and 365 days");
-    }
-    ms
 }
 
 pub(super) fn ttl(fields: &mut RequestValidator, ms: u64) -> Option<Duration> {

@@ -117,7 +117,6 @@ impl Services {
             scopes: login.scopes,
             authorization_endpoint: login.page,
             tenant_settings: login.tenant_settings,
-            app_name: connector.app_name.clone(),
             problems: problems.collect(),
             change_pending: refresh.pending().is_some(),
             rejected_change: last_rejection(refresh).unwrap_or_default(),
@@ -125,9 +124,6 @@ impl Services {
             revoke_url: config.revoke_url.clone(),
             public_material: config.material.clone(),
             secret_material: refresh.material.keys().cloned().collect(),
-            return_to: connector.return_to.clone(),
-            connect_url: connector.connect_url.clone(),
-            keep_alive_ms: connector.keep_alive_ms,
             redirect_uri: self.operations.redirect_uri().unwrap_or_default(),
             connections: counts.all,
             needs_reauthorization: counts.ended,
@@ -135,6 +131,7 @@ impl Services {
             version: provider.version,
             created_at_ms: provider.created_at.0,
             replay: Some(encode::replay(config.replay)),
+            ..super::settings::encode(connector)
         })
     }
 

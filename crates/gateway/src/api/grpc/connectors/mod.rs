@@ -3,6 +3,7 @@
 mod decode;
 mod encode;
 mod logins;
+pub(super) mod settings;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,6 @@ use evermint_proto::v1::connectors_server::Connectors;
 use evermint_proto::v1::rotate_credential_response::Outcome;
 use tonic::{Request, Response, Status};
 
-use super::providers::{new_provider, values};
 use super::{Services, named, open, page};
 use crate::auth::caller::Call;
 use crate::error::Error;
@@ -23,7 +23,7 @@ use crate::operations::commit::{Probe, Verification, Wait};
 use crate::operations::connectors::links::LinkRequest;
 use crate::operations::login::address::web_address;
 use crate::operations::page::PageRequest;
-use crate::operations::plan::change::{Change, ConnectorChange, Subject};
+use crate::operations::plan::change::{Change, Subject};
 use crate::operations::refresh::refreshes::RotationOutcome;
 use crate::validate::RequestValidator;
 
@@ -34,7 +34,7 @@ impl Connectors for Services {
         request: Request<v1::CreateConnectorRequest>,
     ) -> Result<Response<v1::CreateConnectorResponse>, Status> {
         let (call, request) = open(request)?;
-        let (subject, change) = new_connector(request)?;
+        let (subject, change) = settings::new_connector(request)?;
         let v1::UpdateConnectorResponse {
             connector,
             position,
@@ -83,48 +83,8 @@ impl Connectors for Services {
         &self,
         request: Request<v1::UpdateConnectorRequest>,
     ) -> Result<Response<v1::UpdateConnectorResponse>, Status> {
-        let (call, mut request) = open(request)?;
-        let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let name = fields.parse("name", &request.name);
-        decode::scopes(&mut fields, &request.scopes, &mut request.config);
-        fields.map("config", &request.config, limit::CONFIG);
-        fields.count("delete_config", request.delete_config.len(), limit::CONFIG);
-        fields.count(
-            "delete_credentials",
-            request.delete_credentials.len(),
-            limit::MATERIAL,
-        );
-        let connector = ConnectorChange {
-            add_return_to: decode::addresses(&mut fields, "add_return_to", &request.add_return_to),
-            remove_return_to: decode::addresses(
-                &mut fields,
-                "remove_return_to",
-                &request.remove_return_to,
-            ),
-            connect_url: request
-                .connect_url
-                .map(|url| decode::connect_url(&mut fields, url)),
-            keep_alive_ms: request
-                .keep_alive_ms
-                .map(|ms| decode::keep_alive_ms(&mut fields, ms)),
-            resume: request.resume,
-            app_name: request
-                .app_name
-                .map(|name| decode::app_name(&mut fields, &name)),
-            ..ConnectorChange::default()
-        };
-        let change = Change {
-            expected_version: request.expected_version,
-            config: request.config,
-            credentials: values(&mut fields, request.credentials),
-            delete_config: request.delete_config,
-            delete_credentials: request.delete_credentials,
-            connector: Some(connector),
-            skip_check: request.skip_check,
-            ..Change::default()
-        };
-        let subject = fields.finish(|| Some(Subject::new(workspace?, name?)))?;
+        let (call, request) = open(request)?;
+        let (subject, change) = settings::update(request)?;
         Ok(Response::new(
             self.change_connector(&call, &subject, change).await?,
         ))
@@ -355,39 +315,4 @@ impl Services {
             pending: written.result.is_pending,
         })
     }
-}
-
-pub(super) fn new_connector(
-    mut request: v1::CreateConnectorRequest,
-) -> Result<(Subject, Change), Error> {
-    let mut fields = RequestValidator::default();
-    decode::scopes(&mut fields, &request.scopes, &mut request.config);
-    let connector = Some(ConnectorChange {
-        add_return_to: decode::addresses(&mut fields, "return_to", &request.return_to),
-        connect_url: Some(decode::connect_url(&mut fields, request.connect_url)),
-        app_name: Some(decode::app_name(&mut fields, &request.app_name)),
-        keep_alive_ms: Some(decode::keep_alive_ms(&mut fields, request.keep_alive_ms)),
-        ..ConnectorChange::default()
-    });
-    let provider = v1::CreateProviderRequest {
-        workspace: request.workspace,
-        name: request.name,
-        r#type: request.r#type,
-        config: request.config,
-        credentials: request.credentials,
-        refresh: request.refresh.map(|refresh| v1::ConfigureRefreshRequest {
-            scopes: Vec::new(),
-            ..refresh
-        }),
-        ..Default::default()
-    };
-    let new = new_provider(&mut fields, provider);
-    let (subject, change) = fields.finish(|| new)?;
-    Ok((
-        subject,
-        Change {
-            connector,
-            ..change
-        },
-    ))
 }

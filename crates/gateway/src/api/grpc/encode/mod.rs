@@ -211,7 +211,7 @@ pub(crate) fn refresh(
     let needs_login =
         current == Verdict::NeedsReauthorization || (login_ends_soon && health.cause.is_empty());
     if needs_login && config.strategy == Strategy::OAuth2RefreshToken {
-        remedy.push_str(&format!(" (evermint provider login {provider})"));
+        remedy.push_str(&format!(" (`evermint provider login {provider}`)"));
     }
     let owner = state.providers.get(&credential.id.provider);
     let mut status = v1::RefreshStatus {

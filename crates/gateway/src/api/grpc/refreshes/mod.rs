@@ -355,7 +355,7 @@ pub(super) fn refresh_request(
             not_before_ms: request.not_before_ms,
             max_lifetime_ms: request.max_lifetime_ms,
         },
-
+        ignores_profile_timing: request.ignore_profile_timing,
         key,
         strategy,
         secrets,

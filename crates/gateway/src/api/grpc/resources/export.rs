@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use evermint_core::client::OAuthClient;
-use evermint_core::connector::{Connector, LOGIN_SCOPE};
 use evermint_core::credential::Credential;
 use evermint_core::profile::Scope;
 use evermint_core::profile::catalog::Catalog;
-use evermint_core::profile::login::setting;
 use evermint_core::provider::{Provider, Route, Sandbox};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
@@ -20,7 +18,7 @@ use evermint_proto::v1::create_client_request::Login;
 use evermint_seal::refresh_token::USER_FILE;
 
 use super::allow;
-use crate::api::grpc::{clients, encode, page as paging};
+use crate::api::grpc::{clients, connectors, encode, page as paging};
 use crate::auth::caller::Call;
 use crate::error::Error;
 use crate::operations::Operations;
@@ -106,7 +104,7 @@ fn exported(
             let declared = provider(operations, state, stored)?;
             if let Some(settings) = &stored.connector {
                 has_grant = state.connections_of(stored.id, "").next().is_some();
-                resource.connector = Some(connector(declared, settings));
+                resource.connector = Some(connectors::settings::exported(declared, settings));
             } else {
                 has_grant = state
                     .credentials_of(stored)
@@ -200,34 +198,6 @@ fn provider(
     Ok(declared)
 }
 
-fn connector(
-    mut provider: v1::DeclaredProvider,
-    settings: &Connector,
-) -> v1::CreateConnectorRequest {
-    let scopes = provider.config.remove(setting::SCOPES).unwrap_or_default();
-    let mut refresh = provider.refreshes.pop().unwrap_or_default();
-    refresh.material.remove(LOGIN_SCOPE);
-    refresh.scopes.clear();
-    // The profile makes these from the tenant of each user.
-    for url in [&mut refresh.token_url, &mut refresh.revoke_url] {
-        if url.contains('{') {
-            url.clear();
-        }
-    }
-    v1::CreateConnectorRequest {
-        name: provider.name,
-        r#type: provider.r#type,
-        config: provider.config,
-        refresh: Some(refresh),
-        scopes: scopes.split_whitespace().map(str::to_owned).collect(),
-        return_to: settings.return_to.clone(),
-        app_name: settings.app_name.clone(),
-        connect_url: settings.connect_url.clone(),
-        keep_alive_ms: settings.keep_alive_ms,
-        ..Default::default()
-    }
-}
-
 pub(super) fn webhook(webhook: &Webhook) -> v1::CreateWebhookRequest {
     v1::CreateWebhookRequest {
         name: webhook.name.to_string(),
@@ -264,6 +234,16 @@ fn refresh(
     {
         request.kept.insert(REFRESH_TOKEN.to_owned());
     }
+
+    // A default that the profile has gained since must not make the export differ from the cluster.
+    let spec = found.as_ref().and_then(|found| {
+        found
+            .profile()
+            .refresh_spec(Some(&credential.id.key), request.strategy?)
+    });
+    let ignore_profile_timing =
+        spec.is_some_and(|spec| request.timing.or(spec.timing()) != request.timing);
+
     let (outputs, ends) = (
         request.outputs.into_iter(),
         request.material_ends.into_iter(),
@@ -284,6 +264,7 @@ fn refresh(
         refresh_before_ms: request.timing.refresh_before_ms,
         not_before_ms: request.timing.not_before_ms,
         max_lifetime_ms: request.timing.max_lifetime_ms,
+        ignore_profile_timing,
         outputs: outputs.map(|(name, key)| (name, key.to_string())).collect(),
         material_expires_at_ms: ends.map(|(name, at)| (name, at.0)).collect(),
         ..Default::default()

@@ -17,7 +17,7 @@ use evermint_proto::{Method, v1};
 use futures::{FutureExt as _, StreamExt as _, stream};
 use tonic::{Code, Request, Response, Status};
 
-use super::connectors::new_connector;
+use super::connectors::settings::new_connector;
 use super::providers::new_provider;
 use super::refreshes::refresh_request;
 use super::status::{RETRY, field_errors};
