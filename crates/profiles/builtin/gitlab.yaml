@@ -30,7 +30,8 @@ credentials:
 config:
   - {name: GITLAB_HOST, aliases: [gitlab_host], description: The host of a server of your own; issuers.allow_endpoints of the replicas must list it, format: host, default: gitlab.com}
 endpoints:
-  - {host: "{GITLAB_HOST}", port: 443, protocol: rest}
+  # The API takes the paths of projects and files as one segment, as in /projects/acme%2Fapi.
+  - {host: "{GITLAB_HOST}", port: 443, protocol: rest, allow_encoded_slash: true}
 discovery:
   credentials: [access_token]
 annotations:
