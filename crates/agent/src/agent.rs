@@ -14,6 +14,7 @@ use crate::callers::Served;
 use crate::config::{Callers, Config};
 use crate::error::Error;
 use crate::proxy::destination::Inner;
+use crate::proxy::hints::BlockedBy;
 use crate::server::{AgentServer, ConnectionKind, bind};
 use crate::state::{AgentState, Common};
 use crate::telemetry::names;
@@ -133,6 +134,11 @@ impl Agent {
     pub fn logins_required(&self) -> Vec<LoginRequired> {
         let snapshot = self.state.client.snapshot();
         snapshot.logins_required().to_vec()
+    }
+
+    /// The first hosts that programs were not allowed to reach for this reason, in the form that would allow them.
+    pub fn blocked_hosts(&self, cause: BlockedBy) -> Vec<String> {
+        self.state.hints.blocked(cause)
     }
 
     /// Accepts no new requests and waits up to `grace` for the running ones. Returns whether all of

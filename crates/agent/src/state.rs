@@ -13,6 +13,7 @@ use crate::config::{Config, EchoedTokens};
 use crate::error::Error;
 use crate::proxy::ca::Ca;
 use crate::proxy::destination::{Destinations, Inner};
+use crate::proxy::github::Owners;
 use crate::proxy::hints::Hints;
 use crate::router::attempts::WorkingAttempts;
 use crate::tasks::Tasks;
@@ -47,6 +48,7 @@ pub(crate) struct AgentState {
     pub(crate) rejected_tokens: RejectedTokens,
     pub(crate) working_attempts: WorkingAttempts,
     pub(crate) hints: Hints,
+    pub(crate) github_owners: Owners,
     pub(crate) tasks: Tasks,
     /// Its share of an agent that serves others too.
     pub(crate) quota: Option<Quota>,
@@ -104,6 +106,7 @@ impl Common {
             ),
             working_attempts: WorkingAttempts::default(),
             hints: Hints::default(),
+            github_owners: Owners::default(),
             tasks: self.all_tasks.part(),
             quota,
             recorder,

@@ -1,25 +1,76 @@
-//! Tells the user where a placeholder works.
+//! Tells the user where a placeholder works, and which hosts were blocked.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use evermint_client::{Credential, Snapshot};
 
+use crate::proxy::target::ProxyTarget;
+
 /// Hosts for which one sandbox gets a hint.
 const HINTS_MAX: usize = 16;
 
-/// The hosts that have had their hint.
+/// Blocked hosts that are remembered for one sandbox.
+const BLOCKED_MAX: usize = 32;
+
+/// The longest DNS name with a port, in bytes.
+const ENDPOINT_MAX: usize = 260;
+
+/// What kept a program from reaching a host.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BlockedBy {
+    /// The agent's list of allowed hosts.
+    AgentHosts,
+    /// The list of allowed hosts that is stored with the sandbox.
+    SandboxHosts,
+    /// The host is this machine, link-local or a metadata service.
+    LocalAddress,
+}
+
 #[derive(Default)]
-pub(crate) struct Hints(Mutex<BTreeSet<String>>);
+pub(crate) struct Hints {
+    /// The hosts that have had their hint.
+    told: Mutex<BTreeSet<String>>,
+    blocked: Mutex<BTreeSet<(BlockedBy, String)>>,
+}
 
 impl Hints {
+    pub(crate) fn record_blocked(&self, endpoint: &ProxyTarget, cause: BlockedBy) {
+        let endpoint = endpoint.to_string();
+        let host = endpoint
+            .strip_suffix(":443")
+            .filter(|_| cause != BlockedBy::LocalAddress)
+            .unwrap_or(&endpoint);
+
+        // The user will paste this into a shell, so the program must not get a wildcard or a command into it.
+        let is_plain = host
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b".-_:[]".contains(&b))
+            && !host.starts_with('-')
+            && host.len() <= ENDPOINT_MAX;
+
+        let mut blocked = self.blocked.lock().unwrap_or_else(PoisonError::into_inner);
+        if is_plain && blocked.len() < BLOCKED_MAX {
+            blocked.insert((cause, host.to_owned()));
+        }
+    }
+
+    pub(crate) fn blocked(&self, cause: BlockedBy) -> Vec<String> {
+        let blocked = self.blocked.lock().unwrap_or_else(PoisonError::into_inner);
+        blocked
+            .iter()
+            .filter(|(by, _)| *by == cause)
+            .map(|(_, host)| host.clone())
+            .collect()
+    }
+
     /// The agent does not see a placeholder in a tunnel. So it warns, once, of a host that is named like an attached service.
     pub(crate) fn tunnelled(&self, snapshot: &Snapshot, host: &str) {
         let related = snapshot
             .credentials()
             .find(|c| c.endpoints().iter().any(|e| is_related(&e.host, host)));
         let Some(credential) = related else { return };
-        let mut told = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
         if told.len() < HINTS_MAX && told.insert(host.to_owned()) {
             tracing::warn!(
                 "{host} gets no token for the placeholder of {}: {}",

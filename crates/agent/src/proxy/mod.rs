@@ -10,6 +10,7 @@
 
 pub(crate) mod ca;
 pub(crate) mod destination;
+pub(crate) mod github;
 pub(crate) mod hints;
 pub(crate) mod placeholder;
 pub(crate) mod sigv4;
@@ -33,6 +34,7 @@ use tokio::net::TcpStream;
 use crate::callers::quota::Slot;
 use crate::error_response::{ErrorResponse, json_response};
 use crate::proxy::destination::NoConnection;
+use crate::proxy::hints::BlockedBy;
 use crate::proxy::placeholder::OriginalRequest;
 use crate::proxy::target::{ProxyTarget, default_port};
 use crate::router::inference;
@@ -64,13 +66,16 @@ fn check_unbound(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), Error
         .snapshot()
         .allows_host(&endpoint.host, endpoint.port)
     {
+        state
+            .hints
+            .record_blocked(endpoint, BlockedBy::SandboxHosts);
         let text = format!(
             "{endpoint} is not among the allowed hosts of this sandbox; `evermint sandbox create --allow-host` sets them"
         );
         return Err(ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text));
     }
     if !state.destinations.allows_unbound(endpoint) {
-        return Err(unbound(endpoint));
+        return Err(unbound(state, endpoint));
     }
     Ok(())
 }
@@ -103,7 +108,7 @@ pub(crate) async fn connect(
     let connecting = state.destinations.tunnel(&endpoint, state.limits.connect);
     let upstream = match connecting.await {
         Ok(upstream) => upstream,
-        Err(error) => return record.end_with(refuse(&unconnected(&endpoint, &error))),
+        Err(error) => return record.end_with(refuse(&unconnected(state, &endpoint, &error))),
     };
     state
         .hints
@@ -185,7 +190,7 @@ pub(crate) async fn absolute(
     let connecting = state.destinations.plain(&endpoint, state.limits.connect);
     match connecting.await {
         Ok(upstream) => forward(state, &endpoint, Scheme::HTTP, Some(upstream), request).await,
-        Err(error) => refused(unconnected(&endpoint, &error)),
+        Err(error) => refused(unconnected(state, &endpoint, &error)),
     }
 }
 
@@ -276,7 +281,11 @@ async fn exchange(
         _ => Protocol::Http1,
     };
     let mut exchange = Exchange::begin(state, head, record, None);
-    let outgoing = outgoing(endpoint, scheme, head)?;
+    let mut outgoing = outgoing(endpoint, scheme, head)?;
+    if github::has_several_installations(&state.client.snapshot(), endpoint) {
+        Box::pin(github::choose_installation(state, endpoint, &mut outgoing)).await;
+    }
+
     let reading = OriginalRequest::read(state, endpoint, outgoing, body);
     let original = exchange.in_time(reading).await??;
     let failed = |failure: &UpstreamFailure| {
@@ -366,16 +375,24 @@ fn authority(host: &HeaderValue) -> Option<Authority> {
         .ok()
 }
 
-fn unconnected(endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
+fn unconnected(state: &AgentState, endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
+    if let NoConnection::Local(_) = error {
+        state
+            .hints
+            .record_blocked(endpoint, BlockedBy::LocalAddress);
+    }
+
     let (status, reason) = match error {
         NoConnection::Unreachable(_) => UNREACHABLE,
-        NoConnection::Unlisted => return unbound(endpoint),
+        NoConnection::Unlisted => return unbound(state, endpoint),
         NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
     };
     ErrorResponse::new(status, reason, format!("{endpoint}: {error}"))
 }
 
-fn unbound(endpoint: &ProxyTarget) -> ErrorResponse {
+fn unbound(state: &AgentState, endpoint: &ProxyTarget) -> ErrorResponse {
+    state.hints.record_blocked(endpoint, BlockedBy::AgentHosts);
+
     let text = format!(
         "no credential is bound to {endpoint}, and the settings forbid other destinations; --allow-host allows one"
     );

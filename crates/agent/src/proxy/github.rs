@@ -1,0 +1,234 @@
+//! Chooses among several installations of GitHub Apps by the owner in a request's path.
+//!
+//! git and gh use one token per host, but an installation token is valid for only one user or organization.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use evermint_client::{Credential, Snapshot};
+use http::header::{AUTHORIZATION, USER_AGENT};
+use http::{HeaderMap, HeaderValue, Method, Request, Uri};
+use http_body_util::{BodyExt as _, Limited};
+
+use crate::access::{self, AccessRequest, Content};
+use crate::proxy::target::ProxyTarget;
+use crate::state::AgentState;
+use crate::upstream::body;
+
+const INSTALLATION_TOKEN_PREFIX: &[u8] = b"ghs_";
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+const LOOKUP_BYTES_MAX: usize = 1 << 20;
+
+/// An account can be renamed, and a provider can be given another installation.
+const OWNER_LIFETIME: Duration = Duration::from_secs(600);
+const RETRY_AFTER: Duration = Duration::from_secs(10);
+
+/// The owner of each provider's installation, if GitHub has named one, and when to ask again.
+#[derive(Default)]
+pub(crate) struct Owners(Mutex<BTreeMap<String, (Option<String>, Instant)>>);
+
+impl Owners {
+    fn current(&self) -> MutexGuard<'_, BTreeMap<String, (Option<String>, Instant)>> {
+        let mut owners = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        owners.retain(|_, (_, until)| *until > Instant::now());
+        owners
+    }
+}
+
+/// Whether an installation belongs to the owner in a request; the best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Fit {
+    Yes,
+    Unknown,
+    No,
+}
+
+fn installations<'a>(
+    snapshot: &'a Snapshot,
+    endpoint: &'a ProxyTarget,
+) -> impl Iterator<Item = Credential<'a>> {
+    snapshot.credentials().filter(|credential| {
+        let token = credential.token().value();
+        token.is_some_and(|token| token.expose().starts_with(INSTALLATION_TOKEN_PREFIX))
+            && credential.endpoint(&endpoint.host, endpoint.port).is_some()
+            && enterprise_server(*credential).is_none() == is_github_com(&endpoint.host)
+    })
+}
+
+pub(super) fn has_several_installations(snapshot: &Snapshot, endpoint: &ProxyTarget) -> bool {
+    installations(snapshot, endpoint).nth(1).is_some()
+}
+
+/// Replaces the placeholder of an installation that belongs to another owner with that of the right one.
+///
+/// The request is resolved afterwards as usual, so the rules of the chosen installation apply.
+pub(super) async fn choose_installation(
+    state: &AgentState,
+    endpoint: &ProxyTarget,
+    request: &mut Request<()>,
+) -> Option<()> {
+    let uri = request.uri().clone();
+    let owner = owner_in(&endpoint.host, uri.path())?;
+    let header = request.headers().get(AUTHORIZATION)?.to_str().ok()?;
+    let (is_basic, text) = match header.strip_prefix("Basic ") {
+        Some(encoded) => (
+            true,
+            String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?,
+        ),
+        None => (false, header.to_owned()),
+    };
+
+    let snapshot = state.client.snapshot();
+    let placeholders = snapshot.lasting_environment();
+    let candidates: Vec<_> = installations(&snapshot, endpoint)
+        .filter_map(|credential| Some((credential, placeholders.get(credential.key())?)))
+        .collect();
+
+    // The program's own choice stands if it may be right: two installations of one owner can have different permissions.
+    let (given, given_placeholder) = *candidates
+        .iter()
+        .find(|(_, placeholder)| text.contains(*placeholder))?;
+    if fit(state, given, &uri, owner).await != Fit::No {
+        return None;
+    }
+
+    let mut best = (Fit::No, given_placeholder);
+    for (candidate, placeholder) in candidates {
+        let fit = fit(state, candidate, &uri, owner).await;
+        if fit < best.0 {
+            best = (fit, placeholder);
+        }
+    }
+
+    let text = text.replace(given_placeholder, best.1);
+    let header = if is_basic {
+        format!("Basic {}", STANDARD.encode(text))
+    } else {
+        text
+    };
+    request
+        .headers_mut()
+        .insert(AUTHORIZATION, header.try_into().ok()?);
+    Some(())
+}
+
+fn owner_in<'a>(host: &str, path: &'a str) -> Option<&'a str> {
+    let is_api_host = host.starts_with("api.") || host.starts_with("uploads.");
+    match path.split('/').collect::<Vec<_>>().as_slice() {
+        ["", "repos" | "orgs", owner, ..] if is_api_host => Some(owner),
+        ["", "api", "v3" | "uploads", "repos" | "orgs", owner, ..] => Some(owner),
+        ["", owner, _, ..] if !is_api_host && *owner != "api" => Some(owner),
+        _ => None,
+    }
+}
+
+async fn fit(state: &AgentState, installation: Credential<'_>, uri: &Uri, owner: &str) -> Fit {
+    match owner_of(state, installation).await {
+        Some(known) if known.eq_ignore_ascii_case(owner) => Fit::Yes,
+        None if may_get(installation, uri) => Fit::Unknown,
+        Some(_) | None => Fit::No,
+    }
+}
+
+fn may_get(credential: Credential<'_>, uri: &Uri) -> bool {
+    let request = AccessRequest {
+        method: &Method::GET,
+        uri,
+        headers: &HeaderMap::new(),
+        is_upgrade: false,
+        content: Content::default(),
+    };
+    let violation = credential
+        .access()
+        .and_then(|policy| access::check(policy, &request));
+    violation.is_none_or(|violation| violation.is_audit)
+}
+
+async fn owner_of(state: &AgentState, installation: Credential<'_>) -> Option<String> {
+    if let Some((owner, _)) = state.github_owners.current().get(installation.provider()) {
+        return owner.clone();
+    }
+
+    let owner = tokio::time::timeout(LOOKUP_TIMEOUT, look_up_owner(state, installation))
+        .await
+        .ok()
+        .flatten();
+    let until = Instant::now()
+        + if owner.is_some() {
+            OWNER_LIFETIME
+        } else {
+            RETRY_AFTER
+        };
+    state
+        .github_owners
+        .current()
+        .insert(installation.provider().to_owned(), (owner.clone(), until));
+    owner
+}
+
+/// Asks GitHub for one of the installation's repositories, if the token's endpoints and rules allow that.
+async fn look_up_owner(state: &AgentState, installation: Credential<'_>) -> Option<String> {
+    let api = match enterprise_server(installation) {
+        Some(server) => format!("{server}/api/v3"),
+        None => "api.github.com".to_owned(),
+    };
+    let uri: Uri = format!("https://{api}/installation/repositories?per_page=1")
+        .parse()
+        .ok()?;
+    if !may_get(installation, &uri) {
+        return None;
+    }
+
+    let mut authorization = {
+        let snapshot = state.client.snapshot();
+        let header = format!(
+            "Bearer {}",
+            snapshot.lasting_environment().get(installation.key())?
+        );
+        let resolver = snapshot
+            .resolver(uri.host()?, uri.port_u16().unwrap_or(443), uri.path())
+            .ok()?;
+        let resolved = resolver
+            .with_newest_values()
+            .header(AUTHORIZATION.as_str(), header.as_bytes())
+            .ok()??;
+        HeaderValue::from_bytes(resolved.expose()).ok()?
+    };
+    authorization.set_sensitive(true);
+    let request = Request::get(uri)
+        .header(AUTHORIZATION, authorization)
+        .header(USER_AGENT, "evermint-agent");
+
+    let response = state
+        .upstream
+        .call(request.body(body::empty()).ok()?, None)
+        .await
+        .ok()?;
+    let content = Limited::new(response.into_body(), LOOKUP_BYTES_MAX)
+        .collect()
+        .await
+        .ok()?;
+    let listing: serde_json::Value = serde_json::from_slice(&content.to_bytes()).ok()?;
+    listing["repositories"][0]["owner"]["login"]
+        .as_str()
+        .map(str::to_owned)
+}
+
+/// The profile binds the token of an Enterprise Server to github.com too, but the agent must not send it there by itself.
+fn enterprise_server(installation: Credential<'_>) -> Option<String> {
+    let server = installation
+        .endpoints()
+        .iter()
+        .find(|bound| !is_github_com(&bound.host))?;
+    Some(format!("{}:{}", server.host, server.port))
+}
+
+fn is_github_com(host: &str) -> bool {
+    host == "github.com"
+        || host.ends_with(".github.com")
+        || host.ends_with(".githubusercontent.com")
+}
