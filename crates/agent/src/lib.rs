@@ -42,8 +42,12 @@ pub use agent::Agent;
 pub use config::{Callers, Cloud, Config, EchoedTokens, Metadata, Unbound};
 pub use error::Error;
 pub use program::environment::remote::{RemoteAgent, prepare_state, write_program_files};
-pub use program::isolation::{Isolation, enter};
+pub use program::isolation::{
+    Home, Isolation, PublishedPort, Unavailable, Warn, check_isolation, clean_up,
+    connect_published_ports, enter,
+};
 pub use program::run::{Signals, run};
+pub use proxy::hints::BlockedBy;
 pub use router::check::{CheckAnswer, CheckError, check_route};
 pub use router::route::further_protocols;
 pub use shared::SharedAgent;

@@ -18,6 +18,7 @@ pub mod helpers;
 pub mod inference;
 pub mod integrate;
 pub mod keys;
+pub mod personal;
 pub mod profile;
 pub mod provider;
 pub mod refresh;

@@ -20,11 +20,12 @@ use evermint_process::exit;
 use evermint_server::{serve, settings};
 
 use crate::host::connector::ConnectorCommand;
-use crate::host::{cluster, doctor, keygen, support_bundle};
+use crate::host::{cluster, doctor, keygen, personal, support_bundle};
 use crate::{brief_help, completions, man};
 
 const EXAMPLES: &str = "\
 Examples:
+  evermint up
   evermint provider create my-vertex --type vertex --credential GOOGLE_SERVICE_ACCOUNT_JSON=@$HOME/sa.json
   evermint inference set --provider my-vertex --model claude-sonnet-5-5
   evermint agent run --isolate --provider my-vertex -- python3 agent.py
@@ -48,6 +49,11 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum TopCommand {
+    /// Start your personal replica in the background, and create it if necessary.
+    #[command(after_help = personal::HELP)]
+    Up(Box<personal::UpArgs>),
+    /// Stop your personal replica, and keep its data.
+    Down,
     /// Run one replica.
     Serve(Box<serve::ServeArgs>),
     /// Run a demonstration: three replicas, a test issuer, and an agent that calls a model.
@@ -153,6 +159,7 @@ pub fn command() -> clap::Command {
                 install.mut_subcommand("kubectl", for_kubeconfig)
             }),
             "serve" => command.mut_args(settings::describe),
+            "up" => command.mut_args(hidden).mut_args(personal::adjust_help),
             "doctor" | "support-bundle" => command.mut_args(hidden),
             _ => command,
         })
@@ -242,7 +249,9 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
     } = cli;
     let mut client = match command {
         // These call no cluster, and have to work with a broken file of contexts.
-        TopCommand::Serve(_)
+        TopCommand::Up(_)
+        | TopCommand::Down
+        | TopCommand::Serve(_)
         | TopCommand::Dev(_)
         | TopCommand::Context(_)
         | TopCommand::Keygen(_)
@@ -256,6 +265,8 @@ async fn dispatch(cli: Cli) -> Result<ExitCode> {
 
     let context = || ClientContext::new(&client);
     match command {
+        TopCommand::Up(args) => return Box::pin(args.run(&client, &given)).await,
+        TopCommand::Down => personal::down(client.output).await?,
         TopCommand::Serve(args) => return Box::pin(serve::run(*args)).await,
         TopCommand::Dev(args) => return Box::pin(dev::run(args)).await,
         TopCommand::Provider(command) => return Box::pin(command.run(&context()?)).await,

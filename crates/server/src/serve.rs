@@ -1,6 +1,6 @@
 //! `evermint serve`: runs one replica until it receives a signal.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
@@ -14,6 +14,8 @@ use crate::wire::RunningReplica;
 const EXAMPLES: &str = "\
 Every setting can be given in a TOML file (--config), in the environment, and as a flag; a flag
 overrides the environment, which overrides the file. --api-listen is `listen` under [api] in the file.
+
+For a personal replica, `evermint up` is simpler.
 
 Examples:
   evermint cluster init --kek-out kek --admin-token-out admin-token
@@ -40,11 +42,23 @@ impl ServeArgs {
     pub fn settings(self) -> Result<Settings> {
         Settings::load(self.layer, self.config.as_deref())
     }
+
+    /// Like [`settings`](Self::settings), but ignores `--config` and reads `file` instead.
+    pub fn settings_over(self, file: Option<&Path>) -> Result<Settings> {
+        Settings::load(self.layer, file)
+    }
 }
 
 /// Runs a replica until SIGTERM or SIGINT.
 pub async fn run(args: ServeArgs) -> Result<ExitCode> {
-    let settings = args.settings()?;
+    run_with(args.settings()?, |_| Ok(())).await
+}
+
+/// Like [`run`], but calls `listening` as soon as the replica has opened its ports.
+pub async fn run_with(
+    settings: Settings,
+    listening: impl FnOnce(&RunningReplica) -> Result<()>,
+) -> Result<ExitCode> {
     log_to_stderr(
         settings.log_format,
         &without_heartbeats(&settings.log_filter),
@@ -85,6 +99,8 @@ pub async fn run(args: ServeArgs) -> Result<ExitCode> {
         version = env!("CARGO_PKG_VERSION"),
         "replica started"
     );
+    listening(&replica)?;
+
     let failure = tokio::select! {
         failure = replica.failed() => Some(failure),
         signal = stop.wait() => {

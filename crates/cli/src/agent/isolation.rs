@@ -1,48 +1,69 @@
 //! `evermint agent run --isolate`
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::num::NonZeroU16;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Result, ensure};
-use evermint_agent::{Error, Isolation, enter};
+use anyhow::{Context as _, Result, ensure};
+use evermint_agent::{
+    Error, Home, Isolation, PublishedPort, clean_up, connect_published_ports, enter,
+};
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 
 use super::options::AgentArgs;
 use crate::common::gateways::ClientArgs;
+use crate::context;
+use crate::personal::ReplicaDirectory;
 
 /// The command of [`EnterArgs`].
 pub(super) const ENTRY: &[&str] = &["agent", "enter"];
 
 #[derive(clap::Args, Debug)]
 pub(super) struct IsolationArgs {
-    /// Give COMMAND only its working directory, an empty home and /tmp, and the installed programs, and no network but the
-    /// agent. Needs Linux and bubblewrap.
+    /// Confine COMMAND to the current project. It gets your installed tools, an empty home and /tmp, and reaches the network
+    /// only through the agent. Needs Linux and bubblewrap.
     #[arg(long)]
     isolate: bool,
+    /// Keep the isolated command's home directory between runs in this project.
+    #[arg(long, requires = "isolate", conflicts_with = "home")]
+    keep_home: bool,
+    /// Make a port of the isolated command reachable at 127.0.0.1 (repeatable).
+    #[arg(long, requires = "isolate", value_delimiter = ',', value_parser = published_port, value_name = "[HOST_PORT:]PORT")]
+    publish: Vec<PublishedPort>,
     /// Let the isolated command read this path (repeatable).
     #[arg(long, requires = "isolate", value_name = "PATH")]
     read: Vec<PathBuf>,
-    /// Let it change this path (repeatable).
+    /// Let the isolated command change this path, even a protected one such as .git (repeatable).
     #[arg(long, requires = "isolate", value_name = "PATH")]
     write: Vec<PathBuf>,
-    /// Keep its home in this directory, for the next command.
+    /// Use this directory as the isolated command's home.
     #[arg(long, requires = "isolate", value_name = "DIR")]
     home: Option<PathBuf>,
-    /// Give it this variable, with your value or with VALUE (repeatable).
+    /// Pass this variable to the isolated command, with your value or with VALUE (repeatable).
     #[arg(long, requires = "isolate", value_parser = variable, value_name = "NAME[=VALUE]")]
     env: Vec<String>,
 }
 
 #[derive(clap::Args, Debug)]
 pub struct EnterArgs {
+    /// The part that this process plays.
+    #[arg(long, value_enum, default_value = "start")]
+    step: Step,
     /// The agent's files.
     dir: PathBuf,
-    /// Its addresses.
+    /// The agent's addresses.
     addresses: Vec<SocketAddr>,
     /// The command and its arguments.
     #[arg(last = true)]
     command: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Step {
+    Start,
+    Connect,
+    CleanUp,
 }
 
 fn variable(text: &str) -> Result<String> {
@@ -53,25 +74,31 @@ fn variable(text: &str) -> Result<String> {
     Ok(text.to_owned())
 }
 
+fn published_port(text: &str) -> Result<PublishedPort> {
+    let port = |text: &str| {
+        let port = text.parse().map(NonZeroU16::get);
+        port.context("expected a port such as 3000, or two such as 8080:3000")
+    };
+
+    let (host, sandbox) = text.split_once(':').unwrap_or((text, text));
+    Ok(PublishedPort {
+        host: port(host)?,
+        sandbox: port(sandbox)?,
+    })
+}
+
+pub(super) fn warn(text: &str) {
+    note(&format!("warning: {text}"));
+}
+
 impl IsolationArgs {
     /// `None` without --isolate.
     pub(super) fn plan(&self, client: &ClientArgs, agent: &AgentArgs) -> Option<Isolation> {
-        self.isolate.then_some(())?;
-        let logins = client.admin_token_file.iter().chain(&client.client_key);
-        let here = std::env::current_dir().unwrap_or_default();
-        for login in logins.clone().filter(|path| {
-            path.canonicalize()
-                .is_ok_and(|path| path.starts_with(&here))
-        }) {
-            note(&format!(
-                "warning: {} is hidden, but the command can read all other keys in its working directory",
-                login.display()
-            ));
+        if !self.isolate {
+            return None;
         }
-        let named = std::env::vars_os().filter(|(name, _)| {
-            name.to_str()
-                .is_some_and(|name| name.starts_with("EVERMINT_") && name.ends_with("_FILE"))
-        });
+        warn_of_credentials_in_project(client);
+
         let variables = self
             .env
             .iter()
@@ -79,29 +106,102 @@ impl IsolationArgs {
                 Some((name, value)) => Some((name.to_owned(), value.to_owned())),
                 None => Some((text.clone(), std::env::var(text).ok()?)),
             });
+        let home = match &self.home {
+            Some(dir) => Home::Directory(dir.clone()),
+            None if self.keep_home => Home::PerProject,
+            None => Home::Temporary,
+        };
+        let personal = ReplicaDirectory::personal().map(|replica| replica.path);
+
         Some(Isolation {
             read: self.read.clone(),
             write: self.write.clone(),
-            home: self.home.clone(),
+            home,
             variables: variables.collect(),
-            hidden: logins
-                .chain(agent.private_files())
-                .cloned()
-                .chain(crate::context::login_files())
-                .chain(named.map(|(_, path)| path.into()))
-                .collect(),
+            published: self.publish.clone(),
+            hidden: self.own_secrets(client, agent),
+            covered: personal.into_iter().chain(context::directory()).collect(),
         })
+    }
+
+    /// Evermint's credentials, keys and data on this machine, as far as they can be found.
+    fn own_secrets(&self, client: &ClientArgs, agent: &AgentArgs) -> Vec<PathBuf> {
+        let mut secrets = context::login_files();
+        secrets.extend(
+            client
+                .admin_token_file
+                .iter()
+                .chain(&client.client_key)
+                .cloned(),
+        );
+
+        // `cluster init` usually creates the key and the data directory beside the admin token.
+        let beside_credentials = secrets
+            .iter()
+            .filter_map(|file| file.parent())
+            .map(ReplicaDirectory::at);
+        let mounted = self
+            .read
+            .iter()
+            .chain(&self.write)
+            .map(PathBuf::as_path)
+            .chain(Path::new("../..").ancestors());
+        let replicas: Vec<_> = mounted
+            .map(ReplicaDirectory::at)
+            .filter(|replica| replica.data_dir().is_dir())
+            .chain(beside_credentials)
+            .chain(ReplicaDirectory::personal())
+            .collect();
+        secrets.extend(replicas.iter().flat_map(ReplicaDirectory::secrets));
+
+        for (name, path) in std::env::vars_os() {
+            let name = name.to_string_lossy();
+            if name == "EVERMINT_CONFIG" {
+                secrets.extend(crate::personal::secrets_named_in(Path::new(&path)));
+            } else if name.starts_with("EVERMINT_")
+                && (name.ends_with("_FILE") || name == "EVERMINT_DATA_DIR")
+            {
+                secrets.push(path.into());
+            }
+        }
+
+        secrets.extend(agent.private_files().cloned());
+        secrets
+    }
+}
+
+fn warn_of_credentials_in_project(client: &ClientArgs) {
+    let here = std::env::current_dir().unwrap_or_default();
+    for file in client.admin_token_file.iter().chain(&client.client_key) {
+        if file
+            .canonicalize()
+            .is_ok_and(|path| path.starts_with(&here))
+        {
+            warn(&format!(
+                "{} is hidden, but the command can read any other keys in its working directory",
+                file.display()
+            ));
+        }
     }
 }
 
 impl EnterArgs {
     pub(super) fn run(self) -> Result<()> {
-        Err(match enter(&self.dir, &self.addresses, &self.command) {
-            error @ Error::Command { .. } => advised(
-                error.to_string(),
-                "check that the program is in the PATH, and add its files with --read",
+        match self.step {
+            Step::Start => Err(
+                match enter(&self.dir, &self.addresses, &self.command, warn) {
+                    error @ Error::Command { .. } => advised(
+                        error.to_string(),
+                        "check that the program is in the PATH, and add its files with --read",
+                    ),
+                    error => error.into(),
+                },
             ),
-            error => error.into(),
-        })
+            Step::Connect => {
+                connect_published_ports().context("cannot forward the published ports")
+            }
+            Step::CleanUp => clean_up(&self.dir, warn)
+                .context("cannot check the project after the agent was killed"),
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use evermint_agent::{Callers, Config, Signals, run};
+use evermint_agent::{Agent, BlockedBy, Callers, Config, Signals, run};
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
 use evermint_process::logs::log_beside_program;
@@ -24,11 +24,13 @@ base URLs that send its calls through the agent. The agent forwards TERM, HUP, U
 also INT, QUIT and WINCH unless a terminal sends them to COMMAND directly. The exit status is that
 of COMMAND, 128 plus the number of the signal that ended it, or 1 if it could not be started.
 
-With --provider instead of --sandbox, COMMAND gets a sandbox of its own, which is deleted at its end.
-COMMAND does not inherit the variables of your login. With --isolate, it cannot read your files either.
+With --provider instead of --sandbox, COMMAND gets a sandbox of its own, which is deleted when it exits.
+COMMAND does not inherit the variables with your Evermint credentials. With --isolate, it also cannot read
+your files outside the project.
 
 Examples:
   evermint agent run --isolate --provider my-vertex -- python3 agent.py
+  evermint agent run --isolate --keep-home --publish 3000 --provider my-vertex -- claude
   evermint agent run --provider claude --provider gh --narrow gh:repositories=api --access gh:read-code -- claude
   evermint agent run --provider my-crm --access read-only --call-log calls.jsonl -- ./report
   evermint agent run --provider calendar --user u-1042 -- python3 agent.py
@@ -78,6 +80,7 @@ impl AgentRunArgs {
         let Some(task) = self.task.plan(client)? else {
             let none = "give --provider for a sandbox that ends with the command, or --sandbox";
             let sandbox = self.sandbox.as_deref().ok_or_else(|| usage(none))?;
+            fail_if_local_replica_is_stopped(client).await?;
             return self.run_in(sandbox, client, signals).await;
         };
         // The option --provider takes precedence over the variable.
@@ -136,7 +139,13 @@ impl AgentRunArgs {
         let status = match self.isolation.plan(client, &self.args) {
             Some(isolated) => {
                 isolated
-                    .run(&agent, isolation::ENTRY, &self.command, signals)
+                    .run(
+                        &agent,
+                        isolation::ENTRY,
+                        &self.command,
+                        signals,
+                        isolation::warn,
+                    )
                     .await
             }
             None => {
@@ -150,6 +159,8 @@ impl AgentRunArgs {
             }
         };
         let status = status.map_err(explained)?;
+        report_blocked_hosts(&agent);
+
         // Programs that the command started may still be running.
         if !agent.shutdown(LEFT_BEHIND).await {
             tracing::warn!(
@@ -158,6 +169,44 @@ impl AgentRunArgs {
         }
         finish(exported).await;
         Ok(code(status))
+    }
+}
+
+/// The agent waits for a cluster that is still starting, but nothing is going to start a stopped personal replica.
+async fn fail_if_local_replica_is_stopped(client: &ClientArgs) -> Result<()> {
+    if let [gateway] = client.gateway.as_slice()
+        && let Some(stopped) = crate::personal::stopped(gateway, client.admin_token_file.as_deref())
+        && crate::doctor::connect(gateway.trim_start_matches("http://").trim_end_matches('/'))
+            .await
+            .is_err()
+    {
+        return Err(stopped);
+    }
+    Ok(())
+}
+
+fn report_blocked_hosts(agent: &Agent) {
+    for (cause, kind, remedy) in [
+        (BlockedBy::AgentHosts, "hosts", "add --allow-host"),
+        (
+            BlockedBy::SandboxHosts,
+            "hosts",
+            "create the sandbox with --allow-host",
+        ),
+        (
+            BlockedBy::LocalAddress,
+            "local or metadata addresses",
+            "add --allow-local",
+        ),
+    ] {
+        let hosts = agent.blocked_hosts(cause);
+        if !hosts.is_empty() {
+            note(&format!(
+                "blocked {kind}: {}\n  to allow them, {remedy} {}",
+                hosts.join(", "),
+                hosts.join(",")
+            ));
+        }
     }
 }
 

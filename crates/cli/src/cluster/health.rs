@@ -20,19 +20,23 @@ impl HealthArgs {
     /// Asks the first reachable gateway.
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
         let gateways = Gateways::new(client)?;
-        let request = HealthCheckRequest {
-            service: self.service.unwrap_or_default(),
-        };
-        let answer = gateways
-            .open(async |wire| HealthClient::new(wire).check(request.clone()).await)
-            .await?;
-        let url = gateways.first();
-        match answer.status() {
-            ServingStatus::Serving => stdio::write(&format!("{url} is serving\n")),
-            status => Err(advised(
-                format!("{url} answers {}", status.as_str_name()),
-                "`evermint cluster status` on another gateway shows the state of this replica",
-            )),
-        }
+        check(&gateways, self.service.unwrap_or_default()).await?;
+        stdio::write(&format!("{} is serving\n", gateways.first()))
+    }
+}
+
+/// Fails unless the gateway serves `service`. An empty name stands for the whole gateway.
+pub async fn check(gateways: &Gateways, service: String) -> Result<()> {
+    let request = HealthCheckRequest { service };
+    let answer = gateways
+        .open(async |wire| HealthClient::new(wire).check(request.clone()).await)
+        .await?;
+    let url = gateways.first();
+    match answer.status() {
+        ServingStatus::Serving => Ok(()),
+        status => Err(advised(
+            format!("{url} answers {}", status.as_str_name()),
+            "`evermint cluster status` on another gateway shows the state of this replica",
+        )),
     }
 }

@@ -26,6 +26,7 @@ use tonic::{Code, Request, Response, Status};
 use tonic_types::StatusExt as _;
 
 use crate::common::out::OutputFormat;
+use crate::personal;
 
 /// Time to connect to one gateway.
 const CONNECT: Duration = Duration::from_secs(3);
@@ -412,6 +413,13 @@ impl Gateways {
             missed.push((gateway.url.as_str(), status));
             self.turn();
         }
+
+        if let [(url, status)] = missed.as_slice()
+            && !status.metadata().contains_key(REASON)
+            && let Some(stopped) = personal::stopped(url, self.token_file.as_deref())
+        {
+            return Err(stopped);
+        }
         Err(no_gateway_error(&missed))
     }
 }
@@ -506,8 +514,10 @@ fn no_gateway_error(missed: &[(&str, Status)]) -> anyhow::Error {
         "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate"
     } else if answered {
         "again in a moment: the cluster may be electing a leader; `evermint cluster status` lists the replicas"
+    } else if missed.iter().all(|(url, _)| personal::is_local(url)) {
+        "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
     } else {
-        "start one with `evermint dev` or `evermint serve`, or name a running one with --gateway"
+        "check that the replicas are running and reachable; `evermint context list` shows the stored gateways"
     };
     advised(
         format!("no gateway could serve the call ({})", told.join("; ")),

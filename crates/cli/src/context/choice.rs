@@ -46,7 +46,7 @@ impl GivenOptions {
         self.0.remove(option);
     }
 
-    pub(super) fn is_flag(&self, option: &str) -> bool {
+    pub fn is_flag(&self, option: &str) -> bool {
         self.0.get(option) == Some(&ValueSource::CommandLine)
     }
 

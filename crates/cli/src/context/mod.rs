@@ -2,6 +2,7 @@
 
 mod choice;
 mod membership;
+pub mod personal;
 mod store;
 mod view;
 
@@ -60,6 +61,11 @@ impl ContextCommand {
         };
         client.output.show(&contexts?)
     }
+}
+
+/// The directory that holds the contexts.
+pub(crate) fn directory() -> Option<PathBuf> {
+    Some(store::path()?.parent()?.to_owned())
 }
 
 /// The admin token files and client keys of all contexts.

@@ -4,5 +4,6 @@ pub mod cluster;
 pub mod connector;
 pub mod doctor;
 pub mod keygen;
+pub mod personal;
 pub mod recovery;
 pub mod support_bundle;

@@ -528,6 +528,13 @@ impl Settings {
         }
     }
 
+    /// Keeps mutual TLS on the peer port, which `insecure_loopback` would otherwise open to every local user.
+    pub fn require_peer_tls(&mut self) {
+        if self.peer_tls() == PeerTls::Off {
+            self.former.peer_tls = Some(PeerTls::BuiltIn);
+        }
+    }
+
     /// The unsafe properties of the addresses for clients and replicas.
     pub fn exposures(&self) -> Vec<String> {
         self.exposed().into_iter().map(|(_, what)| what).collect()

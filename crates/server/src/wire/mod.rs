@@ -88,12 +88,20 @@ impl RunningReplica {
         let listener = listeners::api(&settings).await?;
         let api_addr = listener.local_addr().context("the API's address")?;
 
+        let node_config = config::node(&settings, &keyring, api_addr)?;
         if Node::is_new(&settings.data_dir) {
+            let may_bootstrap = node_config
+                .bootstrap
+                .as_ref()
+                .is_some_and(|bootstrap| bootstrap.expect.is_some());
+            if node_config.peers.is_empty() && !may_bootstrap {
+                return Err(remedy::no_cluster(&settings));
+            }
             evermint_actors::Journal::create(&settings.data_dir.join(JOURNAL))?;
         }
         let responses = Responses::open(settings.data_dir.join(RESPONSES));
         let responses = Arc::new(responses.context("cannot read the stored responses")?);
-        let node = Node::start(config::node(&settings, &keyring, api_addr)?)
+        let node = Node::start(node_config)
             .await
             .map_err(|error| explain(error, &settings))?;
         keyring.follow(&node.state())?;

@@ -43,3 +43,14 @@ pub(crate) fn explain(error: evermint_replica::Error, settings: &Settings) -> an
     };
     advised(error.to_string(), advice)
 }
+
+/// The error for an empty data directory and no peers. The usual cause is a start from another working directory.
+pub(super) fn no_cluster(settings: &Settings) -> anyhow::Error {
+    let dir = std::path::absolute(&settings.data_dir).unwrap_or_else(|_| settings.data_dir.clone());
+    usage(format!(
+        "this replica is in no cluster, because {} holds no data: name its existing directory with --data-dir, \
+         or use `evermint up` for the personal replica in ~/.evermint. \
+         To create a new, empty cluster, run `evermint cluster init`; to join one, use --peers",
+        dir.display()
+    ))
+}

@@ -64,6 +64,14 @@ pub(super) fn configure_by_file(variables: &mut Variables, snapshot: &Snapshot, 
     }
 }
 
+/// The hosts at which git gets a token, with their ports unless those are 443.
+pub(super) fn hosts(variables: &mut Variables, snapshot: &Snapshot) -> Vec<String> {
+    logins(variables, snapshot)
+        .into_iter()
+        .map(|login| login.host)
+        .collect()
+}
+
 /// One login for each host. Also sets the variable from which gh takes the token of an Enterprise Server.
 fn logins(variables: &mut Variables, snapshot: &Snapshot) -> Vec<Login> {
     let mut logins: Vec<Login> = Vec::new();

@@ -64,6 +64,13 @@ impl Agent {
         Ok(variables.into_set())
     }
 
+    /// The git hosting services for which the sandbox has a credential.
+    pub(super) fn git_hosts(&self) -> Vec<String> {
+        let snapshot = self.state.client.snapshot();
+        let mut variables = Variables::new(BTreeMap::new(), placeholders(&snapshot));
+        git::hosts(&mut variables, &snapshot)
+    }
+
     /// The variables that a command must not inherit, because they would win over a provider.
     pub fn replaced_variables(&self) -> BTreeSet<String> {
         &self.served_by_metadata() | &rivals::of(&self.state.client.snapshot())

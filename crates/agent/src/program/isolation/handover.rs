@@ -1,42 +1,53 @@
-//! What passes between the agent and the first process in the namespaces: listeners go out, and variables in. The variables
-//! are in a file, so that none of them changes how the shell and bubblewrap run outside.
+//! The exchange between the agent and the first process in the sandbox: instructions go in, and sockets come out.
+//!
+//! The command's variables travel in a file, so that none of them affects the shell and bubblewrap, which run outside.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::{self, IoSlice, IoSliceMut, Read as _};
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
 use std::net::SocketAddr;
-use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream as BlockingStream;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{Command, Stdio};
 
+use rustix::io::{FdFlags, fcntl_setfd};
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
 use rustix::process::Pid;
+use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt as _, Interest};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 
+use super::{Warn, failed, kernel};
 use crate::error::Error;
 use crate::program::files::PublicFiles;
 use crate::program::run::Signals;
 use crate::server::bind;
 
-const VARIABLES: &str = "variables";
+const INSTRUCTIONS: &str = "instructions";
 
-pub(super) fn write_variables(
-    files: &PublicFiles,
-    variables: &BTreeMap<String, String>,
-) -> Result<(), Error> {
-    files
-        .write_with_mode(
-            VARIABLES,
-            serde_json::json!(variables).to_string().as_bytes(),
-            0o600,
-        )
-        .map(drop)
+/// What the first process does before it becomes the command.
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct Instructions {
+    pub(super) variables: BTreeMap<String, String>,
+    /// Files, and the symbolic links to mount over them.
+    pub(super) redirects: Vec<(PathBuf, PathBuf)>,
+    /// Files to create in a temporary home.
+    pub(super) home_files: Vec<(PathBuf, String)>,
+    /// The command line of the process that connects to published ports; empty if there are none.
+    pub(super) connector: Vec<String>,
+}
+
+impl Instructions {
+    pub(super) fn write(&self, files: &PublicFiles) -> Result<(), Error> {
+        let json = serde_json::to_vec(self).map_err(failed)?;
+        files.write_with_mode(INSTRUCTIONS, &json, 0o600).map(drop)
+    }
 }
 
 /// The path of a socket can have only 107 bytes, so it is named through its open directory.
@@ -48,80 +59,141 @@ pub(super) fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(socket_in(&File::open(dir)?))
 }
 
-/// Returns the id of the command's process, and its listeners. The command starts after that.
-pub(super) async fn receive(
-    socket: UnixListener,
-    dir: &Path,
-    count: usize,
-) -> io::Result<(Pid, Vec<TcpListener>)> {
-    let (mut stream, _) = socket.accept().await?;
-    let pid = stream
-        .peer_cred()?
-        .pid()
-        .and_then(Pid::from_raw)
-        .ok_or(io::ErrorKind::NotFound)?;
-    let mut listeners = Vec::new();
-    for _ in 0..count {
-        listeners.push(
-            stream
-                .async_io(Interest::READABLE, || receive_one(&stream))
-                .await?,
-        );
+/// A sandbox whose first process waits for permission to become the command.
+pub(super) struct Waiting {
+    pub(super) program: Pid,
+    stream: UnixStream,
+}
+
+impl Waiting {
+    /// Also returns the `count` listeners that the process has opened in the sandbox.
+    pub(super) async fn accept(
+        socket: UnixListener,
+        count: usize,
+    ) -> io::Result<(Self, Vec<TcpListener>)> {
+        let (stream, _) = socket.accept().await?;
+        let program = stream
+            .peer_cred()?
+            .pid()
+            .and_then(Pid::from_raw)
+            .ok_or(io::ErrorKind::NotFound)?;
+
+        let mut listeners = Vec::new();
+        for _ in 0..count {
+            listeners.push(TcpListener::from_std(
+                receive_socket(&stream).await?.into(),
+            )?);
+        }
+        Ok((Self { program, stream }, listeners))
     }
-    fs::remove_file(dir.join(VARIABLES))?;
-    stream.write_u8(0).await?;
-    Ok((pid, listeners))
+
+    /// Starts the command, and returns the channel to the connector.
+    pub(super) async fn start(mut self, dir: &Path) -> io::Result<UnixStream> {
+        fs::remove_file(dir.join(INSTRUCTIONS))?;
+        self.stream.write_u8(0).await?;
+        Ok(self.stream)
+    }
 }
 
-fn receive_one(stream: &UnixStream) -> io::Result<TcpListener> {
+/// Receives one message of [`send_socket`]. Fails if it carries no socket.
+pub(super) async fn receive_socket(stream: &UnixStream) -> io::Result<OwnedFd> {
+    let receive = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(
+            stream,
+            &mut [IoSliceMut::new(&mut [0])],
+            &mut control,
+            RecvFlags::empty(),
+        )?;
+
+        Ok(control.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut files) => files.next(),
+            _ => None,
+        }))
+    };
+
+    let socket = stream
+        .async_io(Interest::READABLE, receive)
+        .await?
+        .ok_or(io::ErrorKind::UnexpectedEof)?;
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    Ok(socket)
+}
+
+pub(super) fn send_socket(
+    stream: &BlockingStream,
+    socket: Option<BorrowedFd<'_>>,
+) -> io::Result<()> {
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-    let mut control = RecvAncillaryBuffer::new(&mut space);
-    recvmsg(
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(socket.as_slice()));
+
+    sendmsg(
         stream,
-        &mut [IoSliceMut::new(&mut [0])],
+        &[IoSlice::new(&[0])],
         &mut control,
-        RecvFlags::empty(),
+        SendFlags::empty(),
     )?;
-    let file = control.drain().find_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(mut files) => files.next(),
-        _ => None,
-    });
-    TcpListener::from_std(file.ok_or(io::ErrorKind::UnexpectedEof)?.into())
+    Ok(())
 }
 
-/// Runs in the namespaces: opens listeners at `addresses`, hands them to the agent whose files are in `dir`, and replaces
-/// this process by `command`. Returns only if that fails.
-pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String]) -> Error {
+/// Runs in the sandbox: opens listeners at `addresses`, hands them to the agent whose files are in `dir`, and replaces this
+/// process with `command`. Returns only if that fails.
+pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: Warn) -> Error {
     let [program, arguments @ ..] = command else {
         return Error::setting("command", "must not be empty");
     };
-    // The command would inherit that signals are ignored, but it inherits no handlers.
-    match Signals::listen().and_then(|_| send(dir, addresses)) {
+
+    // The command would inherit ignored signals, but handlers are reset to the default.
+    match Signals::listen().and_then(|_| prepare(dir, addresses, warn)) {
         Ok(variables) => Error::Command {
             command: program.clone(),
             source: Command::new(program).args(arguments).envs(variables).exec(),
         },
-        Err(error) => Error::Isolation(error.to_string()),
+        Err(error) => failed(error),
     }
 }
 
-/// Returns the command's variables.
-fn send(dir: &Path, addresses: &[SocketAddr]) -> io::Result<BTreeMap<String, String>> {
-    let variables = serde_json::from_slice(&fs::read(dir.join(VARIABLES))?)?;
-    let mut stream = std::os::unix::net::UnixStream::connect(socket_in(&File::open(dir)?))?;
+/// Returns the command's variables. Mounts and capabilities belong to a thread, so the same thread has to execute the command.
+fn prepare(
+    dir: &Path,
+    addresses: &[SocketAddr],
+    warn: Warn,
+) -> io::Result<BTreeMap<String, String>> {
+    let instructions: Instructions = serde_json::from_slice(&fs::read(dir.join(INSTRUCTIONS))?)?;
+
+    if let Err(error) = kernel::redirect(&instructions.redirects) {
+        warn(&format!(
+            "git cannot save settings such as a branch's upstream, because this system does not allow a private copy of \
+             .git/config: {error}"
+        ));
+    }
+    kernel::drop_capabilities()?;
+
+    for (path, content) in &instructions.home_files {
+        // The user may have mounted their own file there.
+        if let Ok(mut file) = File::create_new(path) {
+            file.write_all(content.as_bytes())?;
+        }
+    }
+
+    let mut stream = BlockingStream::connect(socket_in(&File::open(dir)?))?;
     for address in addresses {
         let (listener, _) = bind(*address).map_err(io::Error::other)?;
-        let files = [listener.as_fd()];
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut control = SendAncillaryBuffer::new(&mut space);
-        control.push(SendAncillaryMessage::ScmRights(&files));
-        sendmsg(
-            &stream,
-            &[IoSlice::new(&[0])],
-            &mut control,
-            SendFlags::empty(),
-        )?;
+        send_socket(&stream, Some(listener.as_fd()))?;
     }
     stream.read_exact(&mut [0])?;
-    Ok(variables)
+
+    if !instructions.connector.is_empty() {
+        // The shell exits immediately, so that the command does not inherit a child that it never started.
+        Command::new("/bin/sh")
+            .args(["-c", r#"exec 3<&0; "$@" <&3 &"#, "sh"])
+            .args(&instructions.connector)
+            .stdin(OwnedFd::from(stream))
+            .stdout(Stdio::null())
+            .process_group(0)
+            .status()?;
+    }
+    Ok(instructions.variables)
 }

@@ -1,229 +1,311 @@
-//! The files that an isolated command sees.
+//! The table of mounts that make up an isolated command's file system.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::fs;
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf, absolute};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, access};
 
-use super::{Isolation, failed};
-use crate::error::Error;
+use super::paths::{Resolved, entries, resolve};
 
-/// The system, without `/run` and `/var`, which have the sockets and data of services.
+/// The system, without `/run` and `/var`, which hold the sockets and data of services.
 #[rustfmt::skip]
-const SYSTEM: [&str; 11] = [
+const SYSTEM: [&str; 12] = [
     "/bin", "/etc", "/lib", "/lib64", "/nix/store", "/opt", "/sbin", "/sys/devices/system/cpu", "/usr",
-    "/var/lib/ca-certificates", "/home/linuxbrew/.linuxbrew",
+    "/var/cache/fontconfig", "/var/lib/ca-certificates", "/home/linuxbrew/.linuxbrew",
 ];
-/// Of these, a command sees only what each user may read.
-const SETTINGS: [&str; 2] = ["/etc", "/usr/local/etc"];
-/// A working directory must contain none of these, nor the home.
-const GUARDED: [&str; 5] = ["/etc", "/run", "/tmp", "/usr", "/var"];
 
-enum Mount {
-    /// With the real path of the source.
+/// In these directories, a command sees only the files that every user may read.
+const SETTINGS: [&str; 2] = ["/etc", "/usr/local/etc"];
+
+/// A directory that contains one of these, or the user's home, is never mounted automatically.
+const NEVER_IN_A_PROJECT: [&str; 5] = ["/etc", "/run", "/tmp", "/usr", "/var"];
+
+/// Well-known locations of credentials, relative to the home directory.
+#[rustfmt::skip]
+const CREDENTIALS: [&str; 22] = [
+    ".aws", ".azure", ".cargo/credentials.toml", ".claude/.credentials.json", ".codex/auth.json", ".config/chromium",
+    ".config/gcloud", ".config/gh", ".config/git/credentials", ".config/glab-cli", ".config/google-chrome",
+    ".docker/config.json", ".git-credentials", ".gnupg", ".kube", ".local/share/keyrings", ".mozilla", ".netrc", ".npmrc",
+    ".password-store", ".pypirc", ".ssh",
+];
+
+/// Covers a hidden file. Mounts do not allow devices, so opening it fails.
+pub(super) const UNREADABLE: &str = "/dev/null";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Mount {
+    /// A read-only view of this real path.
     Read(PathBuf),
     Write(PathBuf),
     Link(PathBuf),
-    /// A file system that this option of bubblewrap creates.
-    New(&'static str),
+    /// An empty directory in the enclosing file system.
+    Directory,
+    Tmpfs,
+    Dev,
+    Proc,
 }
 
-const EMPTY: Mount = Mount::New("--tmpfs");
-
 pub(super) struct Mounts {
-    /// By their paths for the command, so a directory comes before its content.
+    /// Sorted by the path in the sandbox, so a directory comes before its contents.
     all: BTreeMap<PathBuf, Mount>,
-    working_dir: PathBuf,
-    /// The user's home and the command's have the same path.
+    /// The real path of the user's home. The command's home is mounted at the same path.
     pub(super) home: PathBuf,
+    /// The real paths of those [`CREDENTIALS`] that exist.
+    credentials: Vec<PathBuf>,
+    never_in_a_project: Vec<PathBuf>,
 }
 
 impl Mounts {
-    pub(super) fn new(isolation: &Isolation) -> Result<Self, Error> {
-        let home =
-            std::env::home_dir().filter(|home| home.is_absolute() && home.parent().is_some());
+    /// The system's files, an empty home and an empty `/tmp`.
+    pub(super) fn new(home: &Path) -> Self {
+        let Resolved { real: home, links } = resolve(home);
+        let credentials = CREDENTIALS
+            .iter()
+            .flat_map(|name| home.join(name).canonicalize());
+        let system = NEVER_IN_A_PROJECT.iter().flat_map(std::fs::canonicalize);
         let mut mounts = Self {
-            all: BTreeMap::from(
-                [
-                    ("/dev", Mount::New("--dev")),
-                    ("/proc", Mount::New("--proc")),
-                    ("/tmp", EMPTY),
-                    ("/var/tmp", EMPTY),
-                ]
-                .map(|(path, mount)| (path.into(), mount)),
-            ),
-            working_dir: real(Path::new("."))?,
-            home: home.unwrap_or("/home/sandbox".into()),
+            all: BTreeMap::from([
+                ("/dev".into(), Mount::Dev),
+                ("/proc".into(), Mount::Proc),
+                ("/tmp".into(), Mount::Tmpfs),
+                ("/var/tmp".into(), Mount::Tmpfs),
+            ]),
+            credentials: credentials.collect(),
+            never_in_a_project: system.chain([home.clone()]).collect(),
+            home: home.clone(),
         };
-        mounts.add_system();
-        let home = match &isolation.home {
-            Some(dir) => {
-                // `real` reports a directory that is still missing.
-                let _ = fs::DirBuilder::new()
-                    .recursive(true)
-                    .mode(0o700)
-                    .create(dir);
-                Mount::Write(real(dir)?)
-            }
-            None => EMPTY,
-        };
-        mounts.all.insert(mounts.home.clone(), home);
-        let here = mounts.working_dir.clone();
-        let mut named = isolation.read.iter().chain(&isolation.write);
-        if mounts.is_guarded(&here) && !named.any(|path| real(path).is_ok_and(|path| path == here))
+
+        for path in SYSTEM
+            .map(Path::new)
+            .into_iter()
+            .filter(|path| path.exists())
         {
-            return Err(failed(format!(
-                "it would get all of {}, with your logins or sockets; start it in the directory of a project, or confirm with --write .",
-                here.display()
-            )));
+            mounts.add(resolve(path), Mount::Read);
         }
-        mounts.all.insert(here.clone(), Mount::Write(here));
-        for path in &isolation.write {
-            mounts.add_named(path, Mount::Write)?;
-        }
-        for path in &isolation.read {
-            mounts.add_named(path, Mount::Read)?;
-        }
-        Ok(mounts)
+        mounts.hide_private_settings();
+        mounts.add(Resolved { real: home, links }, |_| Mount::Tmpfs);
+        mounts
     }
 
-    fn add_system(&mut self) {
-        for path in SYSTEM.map(Path::new) {
-            match path.canonicalize() {
-                Ok(real) if real != path && real.starts_with("/usr") => {
-                    drop(self.all.insert(path.to_owned(), Mount::Link(real)))
-                }
-                _ => self.read(path),
-            }
-        }
-        self.hide(Path::new("/etc/evermint"));
+    fn hide_private_settings(&mut self) {
         let mut dirs = Vec::from(SETTINGS.map(PathBuf::from));
         while let Some(dir) = dirs.pop() {
-            let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-            for entry in
-                entries.filter(|entry| !entry.file_type().is_ok_and(|kind| kind.is_symlink()))
-            {
-                let Ok(found) = entry.metadata() else {
+            for entry in entries(&dir) {
+                if entry.file_type().is_ok_and(|kind| kind.is_symlink()) {
+                    continue;
+                }
+                let Ok(metadata) = entry.metadata() else {
                     continue;
                 };
-                if found.mode() & 0o004 == 0 && access(entry.path(), Access::READ_OK).is_ok() {
-                    self.hide(&entry.path());
-                } else if found.is_dir() {
+
+                let is_private = metadata.mode() & 0o004 == 0;
+                if is_private && access(entry.path(), Access::READ_OK).is_ok() {
+                    self.hide(&entry.path(), Path::new(UNREADABLE));
+                } else if metadata.is_dir() {
                     dirs.push(entry.path());
                 }
             }
         }
     }
 
-    /// Adds the path of an option, under its name and under its real path.
-    fn add_named(&mut self, path: &Path, mount: fn(PathBuf) -> Mount) -> Result<(), Error> {
-        let (named, source) = (absolute(path).map_err(failed)?, real(path)?);
-        // An earlier command may have put the link there.
-        let is_planted = |part: &Path| {
-            part.is_symlink() && part.parent().is_some_and(|dir| self.is_writable(dir))
+    pub(super) fn insert(&mut self, at: impl Into<PathBuf>, mount: Mount) {
+        self.all.insert(at.into(), mount);
+    }
+
+    pub(super) fn remove(&mut self, at: &Path) {
+        self.all.remove(at);
+    }
+
+    /// Mounts a real path at the same path in the sandbox.
+    pub(super) fn bind(&mut self, path: &Path, mount: fn(PathBuf) -> Mount) {
+        self.insert(path, mount(path.to_owned()));
+    }
+
+    /// Mounts a path, and recreates the links that lead to it. Many programs find their libraries by resolving those.
+    pub(super) fn add(&mut self, path: Resolved, mount: fn(PathBuf) -> Mount) {
+        self.bind(&path.real, mount);
+        self.add_links(path.links);
+    }
+
+    fn add_links(&mut self, links: Vec<(PathBuf, PathBuf)>) {
+        for (link, target) in links {
+            self.all.entry(link).or_insert(Mount::Link(target));
+        }
+    }
+
+    /// Mounts a path that the user has not asked for, read-only, if it exists and that is safe. Returns its real path.
+    pub(super) fn offer(&mut self, path: &Path) -> Option<PathBuf> {
+        let path = self.vet(path)?;
+        if !self.shows(&path.real) {
+            self.bind(&path.real, Mount::Read);
+        }
+        self.add_links(path.links);
+        Some(path.real)
+    }
+
+    fn vet(&self, path: &Path) -> Option<Resolved> {
+        if !path.is_absolute() || !path.exists() {
+            return None;
+        }
+        let path = resolve(path);
+
+        // Any checkout may have been the project of an earlier command, so its links are trusted only within it.
+        let leaves_checkout = |link: &Path| {
+            let checkout = link.parent().and_then(|dir| self.checkout_of(dir));
+            checkout.is_some_and(|checkout| !path.real.starts_with(checkout))
         };
-        if named.ancestors().any(is_planted) && !self.is_writable(&source) {
-            return Err(failed(format!(
-                "{} leads to {} by a link that the command can change; name that path if you mean it",
-                path.display(),
-                source.display()
-            )));
-        }
-        if !self.shows(&named) && !named.iter().any(|part| part == "..") {
-            self.all.insert(named, mount(source.clone()));
-        }
-        self.all.insert(source.clone(), mount(source));
-        Ok(())
+        let is_unsafe = self.can_change(&path)
+            || self.is_too_broad(&path.real)
+            || self.credentials_in(&path.real).next().is_some()
+            || (!self.shows(&path.real)
+                && path.links.iter().any(|(link, _)| leaves_checkout(link)));
+        (!is_unsafe).then_some(path)
     }
 
-    /// Whether a real path contains the user's home or a directory of the system.
-    pub(super) fn is_guarded(&self, dir: &Path) -> bool {
-        let mut guarded = GUARDED.iter().map(Path::new).chain([&*self.home]);
-        guarded.any(|path| path.canonicalize().is_ok_and(|path| path.starts_with(dir)))
+    /// The top of the git checkout that contains `dir`. A home directory does not count as one.
+    pub(super) fn checkout_of<'a>(&self, dir: &'a Path) -> Option<&'a Path> {
+        dir.ancestors()
+            .take_while(|dir| !self.is_too_broad(dir))
+            .find(|dir| dir.join(".git").symlink_metadata().is_ok())
     }
 
-    /// Whether the command sees this machine's file at this path.
-    pub(super) fn shows(&self, path: &Path) -> bool {
-        match path.ancestors().find_map(|dir| self.all.get_key_value(dir)) {
-            Some((at, Mount::Write(source))) if *at == self.home => at == source,
-            Some((_, Mount::Read(_) | Mount::Write(_) | Mount::Link(_))) => true,
-            Some((_, Mount::New(_))) | None => false,
-        }
+    /// Whether a real path contains the user's home or a system directory.
+    pub(super) fn is_too_broad(&self, dir: &Path) -> bool {
+        self.never_in_a_project
+            .iter()
+            .any(|path| path.starts_with(dir))
     }
 
-    /// Whether the command can change a file of this machine, or a directory on the way to it.
-    pub(super) fn is_writable(&self, path: &Path) -> bool {
-        let path = self.working_dir.join(path);
-        let mut real = path.ancestors().filter_map(|part| part.canonicalize().ok());
-        real.any(|part| {
-            self.all
-                .values()
-                .any(|mount| matches!(mount, Mount::Write(source) if part.starts_with(source)))
+    /// The well-known credentials that mounting a real path would expose.
+    pub(super) fn credentials_in<'a>(&'a self, path: &'a Path) -> impl Iterator<Item = &'a Path> {
+        self.credentials.iter().filter_map(move |known| {
+            if known.starts_with(path) {
+                Some(known.as_path())
+            } else {
+                path.starts_with(known).then_some(path)
+            }
         })
     }
 
-    /// Adds a path if it exists.
-    pub(super) fn read(&mut self, path: &Path) {
-        self.read_at(path, path);
+    /// The innermost file system that contains a path in the sandbox.
+    fn enclosing(&self, path: &Path) -> Option<(&PathBuf, &Mount)> {
+        path.ancestors()
+            .filter_map(|dir| self.all.get_key_value(dir))
+            .find(|(_, mount)| !matches!(mount, Mount::Link(_) | Mount::Directory))
     }
 
-    pub(super) fn read_at(&mut self, source: &Path, at: &Path) {
-        if let Ok(source) = source.canonicalize() {
-            self.all.insert(at.to_owned(), Mount::Read(source));
-        }
+    /// Whether the command sees the host's file at this real path.
+    pub(super) fn shows(&self, path: &Path) -> bool {
+        matches!(self.enclosing(path), Some((at, Mount::Read(source) | Mount::Write(source))) if at == source)
     }
 
-    /// Covers a file or directory in each mount so far that contains it.
-    pub(super) fn hide(&mut self, path: &Path) {
-        let Some(path) = path
-            .canonicalize()
-            .ok()
-            .filter(|path| path.is_file() || path.is_dir())
-        else {
+    /// Whether the command sees a file and all links on the way to it.
+    pub(super) fn reaches(&self, path: &Resolved) -> bool {
+        let exists = |link: &PathBuf| self.all.contains_key(link) || self.shows(link);
+        self.shows(&path.real) && path.links.iter().all(|(link, _)| exists(link))
+    }
+
+    /// Whether the command can write to the host's file at this real path.
+    pub(super) fn shows_writable(&self, path: &Path) -> bool {
+        matches!(self.enclosing(path), Some((at, Mount::Write(source))) if at == source)
+    }
+
+    /// The real paths of all writable mounts.
+    pub(super) fn writable(&self) -> impl Iterator<Item = &PathBuf> {
+        self.all.values().filter_map(|mount| match mount {
+            Mount::Write(source) => Some(source),
+            _ => None,
+        })
+    }
+
+    /// Whether a real path is inside any writable mount.
+    pub(super) fn is_writable(&self, path: &Path) -> bool {
+        self.writable().any(|source| path.starts_with(source))
+    }
+
+    /// Whether the command can change a file, or a link on the way to it.
+    pub(super) fn can_change(&self, path: &Resolved) -> bool {
+        self.is_writable(&path.real) || path.links.iter().any(|(link, _)| self.is_writable(link))
+    }
+
+    /// The mounts whose mount points bubblewrap creates in the file system at `dir`.
+    pub(super) fn directly_in(&self, dir: &Path) -> Vec<(PathBuf, Mount)> {
+        let is_in_dir = |at: &Path| {
+            let enclosing = at.parent().and_then(|parent| self.enclosing(parent));
+            enclosing.is_some_and(|(enclosing, _)| enclosing == dir)
+        };
+        let found = self.all.iter().filter(|(at, _)| is_in_dir(at));
+        found
+            .map(|(at, mount)| (at.clone(), mount.clone()))
+            .collect()
+    }
+
+    /// Covers a directory with an empty one, or a file with `cover`, in every mount that contains it.
+    pub(super) fn hide(&mut self, path: &Path, cover: &Path) {
+        let Ok(path) = path.canonicalize() else {
             return;
         };
-        let places = self.all.iter().filter_map(|(at, mount)| match mount {
-            Mount::Read(source) | Mount::Write(source) => Some(
-                at.iter()
-                    .chain(path.strip_prefix(source).ok()?)
-                    .collect::<PathBuf>(),
-            ),
-            Mount::Link(_) | Mount::New(_) => None,
-        });
-        for place in places.collect::<Vec<_>>() {
-            self.all.insert(
-                place,
-                if path.is_dir() {
-                    EMPTY
-                } else {
-                    Mount::Read("/dev/null".into())
-                },
-            );
+        let cover = match path.metadata() {
+            Ok(metadata) if metadata.is_dir() => Mount::Tmpfs,
+            Ok(metadata) if metadata.is_file() => Mount::Read(cover.to_owned()),
+            _ => return,
+        };
+
+        let mut added = Vec::new();
+        for (at, mount) in &self.all {
+            let (Mount::Read(source) | Mount::Write(source)) = mount else {
+                continue;
+            };
+            let Ok(relative) = path.strip_prefix(source) else {
+                continue;
+            };
+            let place: PathBuf = at.iter().chain(relative).collect();
+            if self.enclosing(&place) != Some((at, mount)) {
+                continue;
+            }
+
+            // If the command could rename a parent directory, the next run would not find the file to hide it.
+            // A mount point cannot be renamed.
+            if matches!(mount, Mount::Write(_)) {
+                let parents = relative
+                    .ancestors()
+                    .skip(1)
+                    .filter(|dir| dir.file_name().is_some());
+                added.extend(parents.map(|dir| (at.join(dir), Mount::Write(source.join(dir)))));
+            }
+            added.push((place, cover.clone()));
         }
+        self.all.extend(added);
     }
 
-    /// The options of bubblewrap.
-    pub(super) fn arguments(self) -> Vec<OsString> {
+    /// The options for bubblewrap.
+    pub(super) fn arguments(&self) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = Vec::new();
-        for (at, mount) in self.all {
+        for (at, mount) in &self.all {
+            let parent = at.parent().unwrap_or(at);
+            let is_present = parent != at && self.shows(parent);
+
             match mount {
+                Mount::Link(_) | Mount::Directory if is_present => continue,
+                Mount::Read(source)
+                    if source == at && is_present && !self.shows_writable(parent) =>
+                {
+                    continue;
+                }
                 Mount::Read(source) => arguments.extend(["--ro-bind".into(), source.into()]),
                 Mount::Write(source) => arguments.extend(["--bind".into(), source.into()]),
                 Mount::Link(target) => arguments.extend(["--symlink".into(), target.into()]),
-                Mount::New(option) => arguments.push(option.into()),
+                Mount::Directory => arguments.push("--dir".into()),
+                Mount::Tmpfs => arguments.push("--tmpfs".into()),
+                Mount::Dev => arguments.push("--dev".into()),
+                Mount::Proc => arguments.push("--proc".into()),
             }
             arguments.push(at.into());
         }
-        arguments.extend(["--remount-ro", "/", "--chdir"].map(OsString::from));
-        arguments.push(self.working_dir.into());
+
+        arguments.extend(["--remount-ro".into(), "/".into()]);
         arguments
     }
-}
-
-fn real(path: &Path) -> Result<PathBuf, Error> {
-    path.canonicalize()
-        .map_err(|error| failed(format!("{}: {error}", path.display())))
 }

@@ -1,91 +1,274 @@
-//! Finds the programs that are installed outside of the system, such as by `pip install --user`, nvm or pyenv. An isolated
-//! command can read them and their libraries, but not what is beside them: `~/.cargo` also has a login.
+//! Makes the user's installed tools available, read-only and without the secrets beside them.
 
-use std::ffi::OsStr;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf, absolute};
 
-use super::mounts::Mounts;
+use super::Warn;
+use super::home::path_variable;
+use super::installers::{
+    CACHE_VARIABLES, CONDA_ROOTS, INSTALLERS, Installer, Location, PREFIX_SECRETS,
+};
+use super::mounts::{Mount, Mounts};
+use super::paths::{entries, resolve};
 
-/// Most links that are followed from the command to its file.
-const LINKS_MAX: usize = 16;
+/// Variables that name an installation, which need not be in the `PATH`.
+const PREFIX_VARIABLES: [&str; 4] = ["CONDA_PREFIX", "GOROOT", "JAVA_HOME", "VIRTUAL_ENV"];
 
-/// The programs that a name stands for, in the order of `search_path`.
-pub(super) fn find(name: &str, search_path: &str) -> impl Iterator<Item = PathBuf> + use<> {
+/// The XDG base directories, and the variables that move them.
+const BASE_DIRECTORIES: [(&str, &str); 3] = [
+    (".local/share/", "XDG_DATA_HOME"),
+    (".cache/", "XDG_CACHE_HOME"),
+    (".config/", "XDG_CONFIG_HOME"),
+];
+
+/// The programs with this name, in the order of `search_path`.
+fn find(name: &str, search_path: &str) -> impl Iterator<Item = PathBuf> {
     let dirs = if name.contains('/') { "." } else { search_path };
-    let paths: Vec<_> = dirs
-        .split(':')
-        .flat_map(|dir| absolute(Path::new(dir).join(name)))
-        .collect();
-    paths.into_iter().filter(|path| {
-        path.metadata()
-            .is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0)
+    dirs.split(':')
+        .flat_map(move |dir| absolute(Path::new(dir).join(name)))
+        .filter(|path| is_program(path))
+}
+
+/// Finds a program that will run outside the sandbox, and so must not be one that a command could have written.
+pub(super) fn find_trusted(name: &str, mounts: &Mounts) -> Option<PathBuf> {
+    let search_path = std::env::var("PATH").unwrap_or_default();
+    find(name, &search_path).find(|path| !mounts.can_change(&resolve(path)))
+}
+
+fn is_program(path: &Path) -> bool {
+    path.metadata()
+        .is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0)
+}
+
+/// Mounts the installed tools, and sets the variables that locate them. Returns the secrets that have to be hidden.
+pub(super) fn mount(
+    mounts: &mut Mounts,
+    variables: &mut BTreeMap<String, String>,
+    command: &str,
+) -> BTreeSet<PathBuf> {
+    let mut tools = Tools {
+        mounts,
+        prefixes: BTreeSet::new(),
+        secrets: BTreeSet::new(),
+    };
+    let home = tools.mounts.home.clone();
+
+    for installer in INSTALLERS {
+        let Location::Home { default, variable } = installer.location else {
+            continue;
+        };
+        let moved = path_variable(variable).or_else(|| moved_by_xdg(default));
+        let root = moved.clone().unwrap_or_else(|| home.join(default));
+        if !root.exists() {
+            continue;
+        }
+
+        tools.add_installation(&root, installer);
+        if moved.is_some() && !variable.is_empty() && !CACHE_VARIABLES.contains(&variable) {
+            variables
+                .entry(variable.to_owned())
+                .or_insert_with(|| root.display().to_string());
+        }
+    }
+
+    let named = PREFIX_VARIABLES
+        .iter()
+        .filter_map(|name| variables.get(*name))
+        .map(PathBuf::from);
+    for prefix in CONDA_ROOTS
+        .map(|name| home.join(name))
+        .into_iter()
+        .chain(named)
+    {
+        tools.add_prefix(&prefix);
+    }
+
+    let search_path = variables.get("PATH").map_or("", String::as_str);
+    for dir in search_path.split(':').collect::<BTreeSet<_>>() {
+        tools.add_search_directory(Path::new(dir));
+    }
+    for name in [command, "node", "python3"] {
+        if let Some(program) = find(name, search_path).next() {
+            tools.add_program(&program);
+        }
+    }
+    tools.secrets
+}
+
+fn moved_by_xdg(default: &str) -> Option<PathBuf> {
+    BASE_DIRECTORIES.iter().find_map(|(base, variable)| {
+        let rest = default.strip_prefix(base)?;
+        Some(path_variable(variable)?.join(rest))
     })
 }
 
-/// Adds the directories of `search_path`, and what the links of `command` and of the usual interpreters lead to.
-pub(super) fn add(mounts: &mut Mounts, search_path: &str, command: &str) {
-    let mut paths = vec![mounts.home.join(".local/lib")];
-    for dir in search_path
-        .split(':')
-        .map(Path::new)
-        .filter(|dir| dir.is_absolute())
+struct Tools<'a> {
+    mounts: &'a mut Mounts,
+    /// The directories that were already compared with the table.
+    prefixes: BTreeSet<PathBuf>,
+    secrets: BTreeSet<PathBuf>,
+}
+
+impl Tools<'_> {
+    fn add_installation(&mut self, root: &Path, installer: &Installer) {
+        let resolved = resolve(root);
+        let is_visible = resolved.links.is_empty() && self.mounts.shows(root);
+        if !is_visible {
+            for path in expand(root, installer.needs) {
+                // A marker is weaker evidence than a known location, so links may not lead out of the installation.
+                let is_marked = matches!(installer.location, Location::Marked(_));
+                if !(is_marked
+                    && path.is_symlink()
+                    && !resolve(&path).real.starts_with(&resolved.real))
+                {
+                    self.mounts.offer(&path);
+                }
+            }
+        }
+
+        self.secrets.extend(expand(root, installer.secrets));
+        for prefix in expand(root, installer.prefixes)
+            .into_iter()
+            .chain([root.to_owned()])
+        {
+            // The system's own settings follow the rule for `/etc`.
+            if !["/", "/usr", "/usr/local"]
+                .map(Path::new)
+                .contains(&prefix.as_path())
+            {
+                self.secrets.extend(expand(&prefix, PREFIX_SECRETS));
+            }
+        }
+    }
+
+    /// Adds a directory that may be the root of an installation.
+    fn add_prefix(&mut self, prefix: &Path) {
+        if !prefix.is_absolute() || !self.prefixes.insert(prefix.to_owned()) || !prefix.is_dir() {
+            return;
+        }
+
+        for installer in INSTALLERS {
+            if let Location::Marked(marker) = installer.location
+                && prefix.join(marker).exists()
+            {
+                self.add_installation(prefix, installer);
+            }
+        }
+        if prefix.join("pyvenv.cfg").exists() {
+            self.add_program(&prefix.join("bin/python"));
+        }
+    }
+
+    fn add_search_directory(&mut self, dir: &Path) {
+        let Some(real) = self.mounts.offer(dir) else {
+            return;
+        };
+        self.add_surroundings(dir);
+        self.add_surroundings(&real);
+
+        // Installers link their programs into directories such as `~/.local/bin`. The system's own links stay in the system.
+        if real.parent() == Some(Path::new("/usr")) {
+            return;
+        }
+        for entry in
+            entries(&real).filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_symlink()))
+        {
+            let link = entry.path();
+            if link
+                .read_link()
+                .is_ok_and(|target| target.iter().count() > 1)
+            {
+                self.add_program(&link);
+            }
+        }
+    }
+
+    fn add_program(&mut self, program: &Path) {
+        if !is_program(program) {
+            return;
+        }
+        let Some(real) = self.mounts.offer(program) else {
+            return;
+        };
+
+        // The interpreter of a virtual environment is a link, and needs the files around both of its ends.
+        let links = resolve(program).links.into_iter().map(|(link, _)| link);
+        for file in links.filter(|link| link.is_file()).chain([real]) {
+            if let Some(dir) = file.parent() {
+                self.add_surroundings(dir);
+            }
+        }
+    }
+
+    /// Adds the installation that the programs in `dir` belong to.
+    fn add_surroundings(&mut self, dir: &Path) {
+        // Node looks for a package's dependencies in every enclosing `node_modules`.
+        if let Some(modules) = dir
+            .ancestors()
+            .filter(|dir| dir.ends_with("node_modules"))
+            .last()
+        {
+            self.mounts.offer(modules);
+        } else if ["bin", "condabin", "shims"]
+            .iter()
+            .any(|name| dir.ends_with(name))
+            && let Some(prefix) = dir.parent()
+        {
+            self.add_prefix(prefix);
+        }
+    }
+}
+
+/// The existing paths that match `patterns`. `*` skips hidden entries, which are an installer's locks and temporary files.
+fn expand(root: &Path, patterns: &[&str]) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for pattern in patterns {
+        if let Some((dir, rest)) = pattern.split_once('*') {
+            for entry in entries(&root.join(dir)) {
+                if !entry.file_name().as_encoded_bytes().starts_with(b".") {
+                    found.extend(expand(&entry.path(), &[rest.trim_start_matches('/')]));
+                }
+            }
+        } else {
+            let path = if matches!(*pattern, "" | ".") {
+                root.to_owned()
+            } else {
+                root.join(pattern)
+            };
+            if path.exists() {
+                found.push(path);
+            }
+        }
+    }
+    found
+}
+
+/// Makes a virtual environment in the project read-only if its interpreter is invisible, because uv and Poetry would delete it
+/// as broken. The interpreter cannot simply be mounted: the command could point the link at any file.
+pub(super) fn preserve_virtual_environment(dir: &Path, mounts: &mut Mounts, warn: Warn) {
+    let python = resolve(&dir.join("bin/python"));
+    if !is_program(&python.real)
+        || dir.is_symlink()
+        || !mounts.shows_writable(dir)
+        || mounts.reaches(&python)
     {
-        paths.push(dir.to_owned());
-        paths.extend(installation(dir));
+        return;
     }
-    for name in [command, "node", "python3"] {
-        for file in std::iter::successors(find(name, search_path).next(), |link| target(link))
-            .take(LINKS_MAX)
-        {
-            paths.extend(file.parent().into_iter().flat_map(installation));
-            paths.push(file);
-        }
-    }
-    // Directories come before their content.
-    paths.sort();
-    for path in paths {
-        // Through a link in a directory that it can change, a command could choose what the next one sees.
-        if !mounts.shows(&path)
-            && !mounts.is_writable(&path)
-            && path
-                .canonicalize()
-                .is_ok_and(|real| !mounts.is_guarded(&real))
-        {
-            mounts.read(&path);
-        }
-    }
-}
 
-/// Where a link leads, without `..`.
-fn target(link: &Path) -> Option<PathBuf> {
-    let target = link.parent()?.join(link.read_link().ok()?);
-    if target.iter().any(|part| part == "..") {
-        return Some(
-            target
-                .parent()?
-                .canonicalize()
-                .ok()?
-                .join(target.file_name()?),
-        );
-    }
-    Some(target)
-}
-
-/// What the programs in `dir` need.
-fn installation(dir: &Path) -> Vec<PathBuf> {
-    if let Some(modules) = dir
+    let target = python
+        .links
+        .iter()
+        .map(|(_, target)| target)
+        .find(|target| target.is_absolute());
+    let installation = target
+        .unwrap_or(&python.real)
         .ancestors()
-        .filter(|dir| dir.ends_with("node_modules"))
-        .last()
-    {
-        return vec![modules.to_owned()];
-    }
-    let beside: &[&str] = match dir.file_name().and_then(OsStr::to_str) {
-        // In `~/.local`, `share` has keyrings.
-        Some("bin") => &["bin", "lib", "lib64", "libexec", "pyvenv.cfg"],
-        Some("shims") => &["installs", "libexec", "version", "versions"],
-        _ => &[],
-    };
-    beside.iter().map(|name| dir.with_file_name(name)).collect()
+        .nth(2)
+        .unwrap_or(&python.real);
+    mounts.bind(dir, Mount::Read);
+    warn(&format!(
+        "the virtual environment {dir:?} is read-only and will not run, because its Python is not visible; \
+         if you installed Python there, add --read {installation:?}"
+    ));
 }

@@ -16,7 +16,8 @@ use evermint_server::settings::Settings;
 
 pub const EXAMPLES: &str = "\
 It checks the credentials of all workspaces if your role allows that; with --workspace, those of one. With the
-settings of a replica (as for `evermint serve`), it also checks that replica's host, store and key.
+settings of a replica (as for `evermint serve`), it also checks that replica's host, store and key. Without
+them, it checks that `agent run --isolate` works on this machine.
 
 Examples:
   evermint doctor
@@ -66,6 +67,7 @@ pub(crate) async fn examine(
                 "configuration",
                 "no settings of a replica are given, so its host is not checked",
             );
+            check_isolation(&mut findings);
         }
         Ok(settings) => {
             host::check(&settings, &mut findings).await;
@@ -82,6 +84,21 @@ pub(crate) async fn examine(
         credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
     }
     findings
+}
+
+/// Only `agent run --isolate` needs this, so a failure is a warning.
+fn check_isolation(findings: &mut CheckResults) {
+    match evermint_agent::check_isolation() {
+        Ok(()) => findings.ok("isolation", "`agent run --isolate` works on this machine"),
+        Err(unavailable) => findings.warning(
+            "isolation",
+            format!(
+                "`agent run --isolate` does not work on this machine: {}",
+                unavailable.problem
+            ),
+            &unavailable.remedy,
+        ),
+    }
 }
 
 /// The option for the admin token is also one of every client.

@@ -1,0 +1,235 @@
+//! The personal replica's settings: a few fixed ones, and the options that earlier `up` commands have saved.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result};
+use evermint_cli::context::{GivenOptions, personal as context};
+use evermint_cli::personal::ReplicaDirectory;
+use evermint_process::exit::usage;
+use evermint_server::serve::ServeArgs;
+use evermint_server::settings::{Layer, NAMES, Settings};
+use toml::{Table, Value};
+use toml_edit::DocumentMut;
+
+/// Options that would make it something other than the single local replica in `~/.evermint`.
+#[rustfmt::skip]
+const FIXED: [&str; 14] = [
+    "admin_token_file", "api_tls_cert", "api_tls_key", "bootstrap_expect", "config", "context", "data_dir", "gateway",
+    "insecure_network", "join_token_file", "kek_command", "kek_file", "leave", "peers",
+];
+
+/// The options of `serve` that the help of `up` lists.
+const COMMON: [&str; 5] = [
+    "api_listen",
+    "peer_listen",
+    "admin_listen",
+    "issuers_allow_endpoints",
+    "issuers_host_identity",
+];
+
+/// How the names of settings that hold paths end.
+const PATH_SUFFIXES: [&str; 7] = ["_ca", "_cert", "_dir", "_dirs", "_file", "_files", "_key"];
+
+pub(crate) fn adjust_help(arg: clap::Arg) -> clap::Arg {
+    match arg.get_id().as_str() {
+        "config" => arg.hide(true),
+        name if COMMON.contains(&name) => arg.hide(false).help_heading(None),
+        _ => arg,
+    }
+}
+
+pub(super) fn refuse_fixed_options(given: &GivenOptions) -> Result<()> {
+    match FIXED.iter().find(|name| given.is_flag(name)) {
+        Some(name) => Err(usage(format!(
+            "--{} does not apply to `up`, which runs the single replica in ~/.evermint; use `evermint serve` for any other",
+            name.replace('_', "-")
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Combines the flags, the environment and the saved settings.
+pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settings> {
+    let file = Some(replica.settings_file()).filter(|file| file.exists());
+    refuse_other_replica(replica, &Settings::load(Layer::default(), file.as_deref())?)?;
+
+    let mut settings = with_fixed(replica, args.settings_over(file.as_deref())?);
+    if !settings.api_listen.ip().is_loopback() {
+        return Err(usage(
+            "the personal replica listens only on loopback; use `evermint serve` with TLS for other machines",
+        ));
+    }
+    settings.require_peer_tls();
+    settings.check()?;
+    Ok(settings)
+}
+
+/// The environment may hold these settings for another cluster, so they are overridden.
+fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
+    Settings {
+        data_dir: replica.data_dir(),
+        kek_file: Some(replica.kek_file()),
+        kek_command: Vec::new(),
+        admin_token_file: Some(replica.admin_token_file()),
+        api_tls_cert: None,
+        api_tls_key: None,
+        insecure_loopback: true,
+        insecure_network: false,
+        peers: Vec::new(),
+        bootstrap_expect: None,
+        join_token_file: None,
+        leave: false,
+        ..settings
+    }
+}
+
+/// Ignoring a file that was written for `serve` would start an empty cluster beside the user's data.
+fn refuse_other_replica(replica: &ReplicaDirectory, saved: &Settings) -> Result<()> {
+    let is_moved = |path: Option<&PathBuf>, expected: PathBuf| {
+        path.is_some_and(|path| replica.path.join(path) != expected)
+    };
+    let is_other = is_moved(Some(&saved.data_dir), replica.data_dir())
+        || is_moved(saved.kek_file.as_ref(), replica.kek_file())
+        || is_moved(saved.admin_token_file.as_ref(), replica.admin_token_file())
+        || !saved.kek_command.is_empty()
+        || !saved.peers.is_empty()
+        || saved.api_tls_cert.is_some();
+
+    if is_other {
+        return Err(usage(format!(
+            "{0} sets another data directory, key, admin token, TLS or peers; start that replica with `evermint serve --config {0}`",
+            replica.settings_file().display()
+        )));
+    }
+    Ok(())
+}
+
+/// What a command line changes in the settings file.
+pub(super) struct SettingsChange {
+    file: PathBuf,
+    before: String,
+    after: String,
+    has_new_options: bool,
+    /// The names of the settings on the command line.
+    pub(super) options: Vec<String>,
+}
+
+impl SettingsChange {
+    pub(super) fn of(
+        replica: &ReplicaDirectory,
+        wanted: &Settings,
+        given: &GivenOptions,
+    ) -> Result<Self> {
+        let file = replica.settings_file();
+        let before = match std::fs::read_to_string(&file) {
+            Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("cannot read {}", file.display()))?,
+        };
+        let saved = Table::try_from(Settings::from_toml(&before)?)?;
+        let mut document: DocumentMut = before.parse()?;
+
+        let mut values = Table::try_from(wanted)?;
+        let mut has_new_options = false;
+        let options: Vec<_> = NAMES
+            .iter()
+            .filter(|name| given.is_flag(name))
+            .map(ToString::to_string)
+            .collect();
+        for name in &options {
+            let Some(value) = values.get_mut(name) else {
+                continue;
+            };
+            if PATH_SUFFIXES.iter().any(|suffix| name.ends_with(suffix)) {
+                make_absolute(value)?;
+            }
+            if saved.get(name) != Some(&*value) {
+                set(&mut document, name, value)?;
+                has_new_options = true;
+            }
+        }
+
+        // A replica that used to be started with `serve` keeps its port, which other programs may have stored.
+        let has_no_address =
+            !given.is_flag("api_listen") && wanted.api_listen == Settings::default().api_listen;
+        if has_no_address
+            && !file.exists()
+            && let Some(gateway) = context::gateway(replica)?
+        {
+            let address = gateway
+                .trim_start_matches("http://")
+                .trim_end_matches('/')
+                .replace("localhost", "127.0.0.1");
+            if address
+                .parse()
+                .is_ok_and(|address| wanted.api_listen != address)
+            {
+                set(&mut document, "api_listen", &Value::String(address))?;
+            }
+        }
+
+        Ok(Self {
+            file,
+            before,
+            after: document.to_string(),
+            has_new_options,
+            options,
+        })
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.has_new_options
+    }
+
+    pub(super) fn save(&self) -> Result<()> {
+        if self.after == self.before {
+            return Ok(());
+        }
+        replace(&self.file, &self.after)
+    }
+
+    pub(super) fn revert(&self) -> Result<()> {
+        if self.before.is_empty() {
+            return Ok(std::fs::remove_file(&self.file)?);
+        }
+        replace(&self.file, &self.before)
+    }
+}
+
+/// Changes a setting where the file has it: `api_listen` can also be `listen` under `[api]`.
+fn set(document: &mut DocumentMut, name: &str, value: &Value) -> Result<()> {
+    let item = toml_edit::Item::Value(value.to_string().parse()?);
+    match name.split_once('_') {
+        Some((section, key))
+            if document
+                .get(section)
+                .is_some_and(|section| section.get(key).is_some()) =>
+        {
+            document[section][key] = item;
+        }
+        _ => document[name] = item,
+    }
+    Ok(())
+}
+
+fn make_absolute(value: &mut Value) -> Result<()> {
+    match value {
+        Value::String(path) => *path = std::path::absolute(&path)?.display().to_string(),
+        Value::Array(paths) => paths.iter_mut().try_for_each(make_absolute)?,
+        _ => {}
+    }
+    Ok(())
+}
+
+fn replace(file: &Path, text: &str) -> Result<()> {
+    // A symbolic link stays one.
+    let file = file.canonicalize().unwrap_or_else(|_| file.to_owned());
+    let write = || {
+        let mut new = tempfile::NamedTempFile::new_in(file.with_file_name(""))?;
+        new.write_all(text.as_bytes())?;
+        new.as_file().sync_all()?;
+        new.persist(&file)?;
+        anyhow::Ok(())
+    };
+    write().with_context(|| format!("cannot write {}", file.display()))
+}
