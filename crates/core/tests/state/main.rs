@@ -10,6 +10,7 @@ mod connectors;
 mod derived;
 mod early;
 mod environment;
+mod failover;
 mod forwarding;
 mod fuzz;
 mod grants;

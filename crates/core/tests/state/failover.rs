@@ -1,0 +1,137 @@
+//! A credential moves to the next replica when its owner cannot mint it.
+
+use std::collections::BTreeMap;
+
+use evermint_core::command::{
+    AssignShards, Command, Done, PassCredential, RaiseFeatureLevel, RegisterReplica,
+};
+use evermint_core::id::{InstallationId, ReplicaId, ShardId};
+use evermint_core::mint::FailureClass;
+use evermint_core::strategy::ReplayPolicy;
+use evermint_core::version::{LEVEL_4, LEVEL_5};
+
+use crate::support::*;
+
+/// Three replicas, and a credential with a token that lasts an hour.
+fn cluster(level: u32) -> World {
+    let mut w = World::new(ReplayPolicy::Strict);
+    w.done(Command::RaiseFeatureLevel(RaiseFeatureLevel { level }));
+    for n in [2, 3] {
+        w.done(Command::RegisterReplica(RegisterReplica {
+            installation: InstallationId(100 + n),
+            peer_address: format!("peer-{n}"),
+            api_address: String::new(),
+        }));
+    }
+
+    let moves = (0..w.state.settings().shards)
+        .map(|n| (ShardId(n), ReplicaId(u64::from(n % 3) + 1), SESSION));
+    w.done(Command::AssignShards(AssignShards {
+        based_on: 1,
+        moves: moves.collect(),
+    }));
+    mint(&mut w, Ok(()));
+    w
+}
+
+fn owner(w: &World) -> ReplicaId {
+    w.state.shards[&w.token().shard].replica
+}
+
+/// Runs the next mint when it is due, and returns the replica that ran it.
+fn mint(w: &mut World, result: Result<(), FailureClass>) -> ReplicaId {
+    let replica = owner(w);
+    let ticket = u128::from(w.token().attempt.0) + 1;
+    w.now = w.now.max(w.token().due().unwrap().0);
+
+    w.done(w.claim(ticket));
+    w.done(match result {
+        Ok(()) => w.commit(ticket, &format!("token-{ticket}")),
+        Err(class) => w.fail(ticket, class),
+    });
+    replica
+}
+
+#[test]
+fn a_repeated_failure_moves_the_credential_only_if_another_replica_could_help() {
+    for (level, class, moves) in [
+        (LEVEL_5, FailureClass::Unsent, true),
+        (LEVEL_5, FailureClass::Transient, true),
+        (LEVEL_5, FailureClass::UnknownRefusal, true),
+        (LEVEL_5, FailureClass::ConfigRefused, true),
+        (LEVEL_5, FailureClass::Throttled, false),
+        // The refresh token may be spent.
+        (LEVEL_5, FailureClass::Unclear, false),
+        (LEVEL_4, FailureClass::Unsent, false),
+    ] {
+        let mut w = cluster(level);
+        let home = mint(&mut w, Err(class));
+        assert_eq!(mint(&mut w, Err(class)), home, "one failure is not enough");
+        assert_eq!(owner(&w) != home, moves, "{class:?} at level {level}");
+    }
+}
+
+#[test]
+fn the_only_replica_that_can_mint_is_found_and_the_credential_returns_later() {
+    let mut w = cluster(LEVEL_5);
+    let [home, _, second] = [(); 3].map(|()| mint(&mut w, Err(FailureClass::Unsent)));
+    let third = mint(&mut w, Ok(()));
+    assert!(home != second && second != third && third != home);
+    assert_eq!(mint(&mut w, Ok(())), third);
+
+    assert_eq!(mint(&mut w, Err(FailureClass::Unsent)), home);
+    assert_eq!(
+        mint(&mut w, Ok(())),
+        third,
+        "the last substitute is asked first"
+    );
+    mint(&mut w, Ok(()));
+
+    assert_eq!(mint(&mut w, Ok(())), home);
+    assert_eq!(w.token().failover, None);
+}
+
+#[test]
+fn a_credential_that_waits_everywhere_stops_moving() {
+    let mut w = cluster(LEVEL_5);
+    let home = owner(&w);
+    let mut pass = || {
+        let command = PassCredential {
+            credential: token(),
+            owner: owner(&w),
+            attempt: w.token().attempt,
+            cause: "the breaker is open".to_owned(),
+        };
+        w.propose(Command::PassCredential(command)) == Ok(Done::Changed(true))
+    };
+
+    assert_eq!([(); 4].map(|()| pass()), [true, true, true, false]);
+    assert_eq!(owner(&w), home);
+}
+
+/// G16. Level 4 has the rules of release 0.1.3.
+#[test]
+fn an_issuer_that_is_down_for_everyone_gets_no_request_earlier_than_without_failover() {
+    let request_times = |level| {
+        let mut w = cluster(level);
+        // Each replica's breaker opens after 5 failures, for 2 seconds at first and for 30 at most.
+        let mut breakers = BTreeMap::new();
+        [(); 25].map(|()| {
+            let (failures, open_until) = breakers.entry(owner(&w)).or_insert((0, 0));
+            w.now.0 = w.now.0.max(*open_until);
+            mint(&mut w, Err(FailureClass::Transient));
+            *failures += 1;
+            if *failures >= 5 {
+                *open_until = w.now.0 + (2_000_u64 << (*failures - 5)).min(30_000);
+            }
+            w.now
+        })
+    };
+
+    for (with, without) in request_times(LEVEL_5)
+        .into_iter()
+        .zip(request_times(LEVEL_4))
+    {
+        assert!(with >= without, "{with:?} is before {without:?}");
+    }
+}
