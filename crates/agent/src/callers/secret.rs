@@ -12,7 +12,8 @@ use crate::error_response::ErrorResponse;
 /// Longest secret, in bytes.
 const LENGTH_MAX: usize = 128;
 /// Where the SDKs of models put their key.
-const KEY_HEADERS: [&str; 4] = ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
+pub(crate) const KEY_HEADERS: [&str; 4] =
+    ["authorization", "x-api-key", "x-goog-api-key", "api-key"];
 
 /// The secret in a request. In one for the proxy, only `Proxy-Authorization` counts: the other places belong to the API.
 pub(crate) fn shown<B>(request: &Request<B>, is_for_proxy: bool) -> Option<Secret> {

@@ -2,10 +2,12 @@
 
 use evermint_client::{CredentialHeader, Route};
 use evermint_core::secret::Secret;
-use evermint_core::upstream::parameter_name;
+use evermint_core::upstream::{CREDENTIAL_HEADERS, parameter_name};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
+use crate::callers::secret::KEY_HEADERS;
 use crate::error_response::ErrorResponse;
+use crate::telemetry::names;
 use crate::upstream::echo::SentSecret;
 
 /// Sets the headers whose values are credentials. They replace any header of the caller with the same name.
@@ -44,6 +46,26 @@ pub(super) fn add_credential_headers(
         headers.insert(name, value);
     }
     Ok(())
+}
+
+/// Explains a refusal if the program has sent a credential of its own besides its SDK's key, since the agent removes those.
+pub(crate) fn warn_of_removed_headers(route: Route<'_>, callers: &HeaderMap) {
+    for name in callers.keys().map(HeaderName::as_str) {
+        let is_credential = CREDENTIAL_HEADERS.iter().any(|word| name.contains(word));
+        let is_expected = KEY_HEADERS.contains(&name)
+            || name == "proxy-authorization"
+            || route
+                .credential_headers()
+                .iter()
+                .any(|header| header.name == name);
+        if is_credential && !is_expected {
+            tracing::warn!(
+                { names::ROUTE } = route.name(),
+                "the API refused a call from which the agent removed the program's header {name}; if the API needs it, \
+                 add it to the route with `evermint inference set --header`"
+            );
+        }
+    }
 }
 
 /// The secrets in these headers.

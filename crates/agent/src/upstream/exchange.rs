@@ -182,6 +182,10 @@ impl<'a> Exchange<'a> {
         let began = std::time::Instant::now();
         let mut response = self.send(attempt, failed).await?;
         if let Some(response) = &mut response {
+            if matches!(response.status().as_u16(), 401 | 403) {
+                gateway::warn_of_removed_headers(route, &self.head.headers);
+            }
+
             // Cookies belong to the route's credential.
             response.headers_mut().remove(SET_COOKIE);
             tracing::debug!(

@@ -266,6 +266,9 @@ fn route(stored: v1::SetRouteRequest) -> Route {
         credential_key: stored.credential_key,
         model: stored.model,
         limit_models: stored.limit_models,
+        url: stored.url,
+        protocol: stored.protocol,
+        headers: stored.headers,
         timeout: time(stored.timeout_secs * 1_000),
     }
 }
@@ -307,6 +310,7 @@ fn sandbox(stored: v1::DeclaredSandbox) -> Sandbox {
     Sandbox {
         name: stored.name,
         providers: stored.attachments.into_iter().map(attached).collect(),
+        allowed_hosts: stored.allowed_hosts,
         identity: stored.identity.map(identity),
     }
 }

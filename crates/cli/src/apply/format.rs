@@ -205,6 +205,16 @@ pub(super) struct Route {
     /// Sandboxes can use the provider only for the models of its routes.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) limit_models: bool,
+    /// The URL of a model gateway or server, in place of the provider's own API.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) url: String,
+    /// The API that the URL serves: openai or anthropic.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) protocol: String,
+    /// Headers for each call. A value that ends with {KEY} gets that credential of the provider.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(with = "BTreeMap<String, Scalar>")]
+    pub(super) headers: Map,
 }
 
 /// The identity tokens of a platform that may log in.
@@ -239,6 +249,10 @@ pub(super) struct Sandbox {
     /// The attached providers.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) providers: Vec<Attached>,
+    /// The only hosts that it may reach besides the APIs of its providers; the entry `none` allows no host. The list cannot be changed.
+    #[serde(skip_serializing_if = "is_default")]
+    #[schemars(extend("minItems" = 1))]
+    pub(super) allowed_hosts: Vec<String>,
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "Identity")]
     pub(super) identity: Option<Identity>,

@@ -174,6 +174,9 @@ pub(super) fn route(given: Route) -> Converted<v1::Resource> {
         credential_key: given.credential_key,
         model: given.model,
         limit_models: given.limit_models,
+        url: given.url,
+        protocol: given.protocol,
+        headers: given.headers,
         ..Default::default()
     });
     Ok(v1::Resource {
@@ -215,7 +218,7 @@ pub(super) fn sandbox(given: Sandbox) -> v1::Resource {
         name: given.name,
         attachments: given.providers.into_iter().map(attachment).collect(),
         identity: given.identity.map(identity),
-        allowed_hosts: Vec::new(),
+        allowed_hosts: given.allowed_hosts,
     });
     v1::Resource {
         sandbox,

@@ -11,6 +11,7 @@ use super::conflicts::{self, Results, Room};
 use super::files::{Files, Kind, ObjectName, refusal};
 use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
+use crate::common::release::require_current_replica;
 
 /// Objects of one call, with those that they need.
 const BATCH_MAX: usize = 250;
@@ -33,9 +34,34 @@ pub(super) fn is_change(result: &v1::ResourceResult) -> bool {
     matches!(result.action(), Action::Create | Action::Update)
 }
 
+/// Whether an older replica would drop a field, and so leave a sandbox open or send calls past the company's gateway.
+fn needs_current_replica(resource: &v1::Resource) -> bool {
+    resource
+        .sandbox
+        .iter()
+        .any(|sandbox| !sandbox.allowed_hosts.is_empty())
+        || resource
+            .route
+            .iter()
+            .any(|route| !route.url.is_empty() || !route.headers.is_empty())
+}
+
 impl<'f> Sender<'f> {
     /// What a run would do with each object. Fails with all problems that it would meet.
     pub(super) async fn plan(&self) -> Result<Results<'f>> {
+        if self
+            .files
+            .objects
+            .values()
+            .any(|declared| needs_current_replica(&declared.resource()))
+        {
+            require_current_replica(
+                self.client,
+                "allowed_hosts, or the url and headers of routes",
+            )
+            .await?;
+        }
+
         let (mut results, mut line) = (Results::new(), ProgressLine::default());
         let mut pending: Vec<_> = self.files.objects.keys().collect();
         pending.reverse();

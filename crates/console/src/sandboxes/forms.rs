@@ -13,27 +13,31 @@ use crate::visit::Visit;
 
 pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let providers = provider_names(&visit, |provider| provider.user().is_none());
-    let mut form = Form::new::<v1::CreateSandboxRequest>(
-        &visit,
-        "New sandbox",
-        "Create sandbox",
-        "/sandboxes",
-    )
-    .anywhere(&visit)
-    .field(new_name())
-    .field(names_field(
-        "providers",
-        "Providers and connectors",
-        providers,
-    ))
-    .field(
-        Field::text("user", "User")
-            .hint("Needed for connectors: the sandbox gets the tokens of this user."),
-    )
-    .field(
-        Field::text("ttl_ms", "Time to live")
-            .hint("Such as 2h. Without it, the sandbox stays until it is deleted."),
-    );
+    let mut form =
+        Form::new::<v1::CreateSandboxRequest>(
+            &visit,
+            "New sandbox",
+            "Create sandbox",
+            "/sandboxes",
+        )
+        .anywhere(&visit)
+        .field(new_name())
+        .field(names_field(
+            "providers",
+            "Providers and connectors",
+            providers,
+        ))
+        .field(
+            Field::text("user", "User")
+                .hint("Needed for connectors: the sandbox gets the tokens of this user."),
+        )
+        .field(
+            Field::text("ttl_ms", "Time to live")
+                .hint("Such as 2h. Without it, the sandbox stays until it is deleted."),
+        )
+        .field(Field::text("allowed_hosts", "Allowed hosts").hint(
+            "Such as pypi.org *.example.com, or none. Leave empty to allow all public hosts.",
+        ));
     form.fields.extend(identity::fields());
     Ok(form)
 }
@@ -47,7 +51,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         identity: identity::read(&typed)?,
         ttl_ms: typed.millis("ttl_ms")?,
         user: typed.text("user"),
-        allowed_hosts: Vec::new(),
+        allowed_hosts: typed.words("allowed_hosts"),
     };
     visit.call(request).await?;
     let note = format!("Created sandbox {name}.");
