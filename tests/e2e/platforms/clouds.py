@@ -204,6 +204,12 @@ class Cloud:
                     "access_token": named(f"app for {r.query['resource']}"),
                     "expires_on": str(end),
                 }
+            case "GET", "/azure-ml":
+                assert header("secret") == "pod-token" and r.query["api-version"] == "2017-09-01"
+                return {"access_token": named(f"ml for {r.query['resource']}"), "expires_on": end}
+            case "POST", "/cloud-shell":
+                assert header("metadata") == "true"
+                return bearer(named(f"shell for {r.form['resource']}")) | {"resource": r.form["resource"]}
             case "PUT", "/instance_identity/v1/token":
                 return bearer("instance") | {"expires_in": r.form["expires_in"]}
             case "POST", "/instance_identity/v1/iam_token":

@@ -77,6 +77,15 @@ def test_each_cloud_mints_once_it_has_the_trust_that_integrate_prints(shell, clo
     ]
 
 
+def test_an_assertion_lasts_an_hour_where_the_token_ends_with_it(shell, cloud):
+    for kind in "vertex", "openai":
+        cloud.trusted.add(subject(kind))
+        shell.run(f"{CREATE} {kind} --type {kind} {TYPES[kind]}")
+
+        claims = jwt.decode(cloud.assertions[-1], options={"verify_signature": False})
+        assert 3000 < claims["exp"] - claims["iat"] <= 3600
+
+
 def test_a_subject_outlasts_a_rename_and_no_request_chooses_it(shell, cloud):
     shell.run(
         f"{CREATE} p {AWS}; evermint provider rename p q; evermint provider update q --config duration_seconds=900"

@@ -92,7 +92,8 @@ def test_a_grant_that_a_task_has_shrunk_is_reported_and_the_next_one_is_spared(s
     site.log_in(site.app)
     assert site.me(site.token("crm")) == "ops: read write"
     narrow = "evermint sandbox create {0}; evermint sandbox attach {0} crm --narrow scope=read"
-    assert "lost the scopes write" in shell.call(narrow.format("first")).stderr
+    first = shell.call(narrow.format("first"))
+    assert first.returncode == 1 and "lost the scopes write" in first.stderr
     assert site.me(site.token("crm")) == "ops: read"
     assert "evermint provider login crm" in shell.call("evermint provider refresh status crm").stdout
 

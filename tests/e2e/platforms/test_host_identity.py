@@ -42,6 +42,8 @@ HOSTS = {
         *AZURE,
         "IDENTITY_ENDPOINT={url}/app-service IDENTITY_HEADER=pod-token",
     ),
+    "azure-ml": (*AZURE, "MSI_ENDPOINT={url}/azure-ml MSI_SECRET=pod-token"),
+    "cloud-shell": (*AZURE, "MSI_ENDPOINT={url}/cloud-shell"),
     "aks": (
         *AZURE,
         "AZURE_FEDERATED_TOKEN_FILE=pod-token AZURE_TENANT_ID=tenant AZURE_CLIENT_ID=pod AZURE_AUTHORITY_HOST={tls} REQUESTS_CA_BUNDLE=ca.crt",

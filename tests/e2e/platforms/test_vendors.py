@@ -18,6 +18,7 @@ def test_no_check_uses_up_an_identity_token(shell):
     cloud = Cloud(shell)
     cloud.start(options=f"--issuers-token-file-dirs {shell.directory}")
     settings = "--config identity_token_file=$PWD/pod-token --config federation_rule_id=r --config organization_id=o"
+    settings += " --config service_account_id=s"
     sent = []
     cloud.answers["/anthropic"] = lambda r: (
         sent.append(r.form.get("assertion")) or bearer("once")

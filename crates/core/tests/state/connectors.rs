@@ -22,7 +22,10 @@ use evermint_core::version::LEVEL_3;
 
 use crate::support::*;
 
+mod amendments;
 mod revoking;
+mod sharing;
+mod users;
 
 /// The one connection has the id of [`token`].
 const CONNECTOR: ProviderId = ProviderId(9);

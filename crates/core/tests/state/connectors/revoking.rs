@@ -1,6 +1,7 @@
 //! What becomes of users' grants at the issuer.
 
 use evermint_core::command::{ClaimRevocation, SettleRevocation};
+use evermint_core::mint::Failure;
 use evermint_core::profile::revocation::Reach;
 use evermint_core::revocation::{ENDED_MAX, End, HELD_MAX, LASTING_BOUND, Revocation, Stage};
 use evermint_core::version::LEVEL_4;
@@ -49,12 +50,16 @@ fn disconnect(w: &mut World, keeps_grant: bool) {
     }));
 }
 
-fn running(w: &World) -> Vec<&Revocation> {
+pub(super) fn running(w: &World) -> Vec<&Revocation> {
     let all = w.state.revocations.values();
     all.filter(|r| r.is_running()).map(AsRef::as_ref).collect()
 }
 
 fn attempt(w: &mut World, class: Option<FailureClass>) {
+    attempt_with(w, class.map(failure));
+}
+
+pub(super) fn attempt_with(w: &mut World, failure: Option<Failure>) {
     let open = running(w)[0].clone();
     let (work, revocation) = (open.work().unwrap(), open.id.clone());
     w.wait(millis(work.next_at().since(w.now)));
@@ -66,7 +71,7 @@ fn attempt(w: &mut World, class: Option<FailureClass>) {
         expected_tries: work.tries,
     }));
     if claimed.unwrap() != Done::Settled {
-        let (tries, failure) = (work.tries + 1, class.map(failure));
+        let tries = work.tries + 1;
         w.done(Command::SettleRevocation(SettleRevocation {
             revocation,
             tries,

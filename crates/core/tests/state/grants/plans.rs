@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use evermint_core::command::RotateCredential;
 use evermint_core::command::{
     AddDataKey, ApplyPlan, Command, ConfigureRefresh, DeleteProvider, Done, Kind,
     RaiseFeatureLevel, Refusal, RenameProvider, Reseal, StaticValue, UpdateProvider,
@@ -14,6 +15,7 @@ use evermint_core::spent::{Holder, REFRESH_TOKEN, RETIRED_FOR};
 use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_core::time::millis;
 use evermint_core::version::LEVEL_4;
+use evermint_core::version::LEVEL_5;
 
 use super::changes::{client_secret, give, restore, working};
 use super::fingerprint;
@@ -197,4 +199,43 @@ fn a_token_has_one_holder_until_a_month_after_its_deletion() {
     assert!(matches!(holder, Some(Holder::Deleted(_))));
     w.wait(millis(RETIRED_FOR));
     assert_eq!(create(&mut w, 4, "rt-0"), None);
+}
+
+#[test]
+fn a_secret_that_a_restore_keeps_from_being_tested_does_not_displace_the_stored_one() {
+    for is_correct in [true, false] {
+        let mut w = world();
+        w.done(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+            level: LEVEL_5,
+        }));
+        w.done(client_secret(&w, "old"));
+        w.mint(2, "rt-2");
+
+        restore(&mut w);
+        w.done(plan(Some(client_secret(&w, "new")), &[edit("new")]));
+        assert_eq!(
+            (w.stored("client_secret"), host(&w), w.token().due()),
+            ("old", None, None)
+        );
+
+        w.done(Command::RotateCredential(RotateCredential {
+            credential: token(),
+        }));
+        if !is_correct {
+            w.done(w.claim(3));
+            w.done(w.fail(3, FailureClass::ConfigRefused));
+            assert!(
+                w.token().due().is_some_and(|(at, _)| at <= w.now),
+                "the rotation is still owed"
+            );
+        }
+        w.mint(4, "rt-3");
+
+        let expected = if is_correct {
+            ("new", Some("new"))
+        } else {
+            ("old", None)
+        };
+        assert_eq!((w.stored("client_secret"), host(&w)), expected);
+    }
 }

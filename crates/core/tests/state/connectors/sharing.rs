@@ -1,0 +1,91 @@
+//! A grant is revoked when its last holder leaves.
+
+use evermint_core::granted::{Account, Granted};
+use evermint_core::profile::revocation::Reach;
+use evermint_core::shared_grant::GrantToken;
+use evermint_core::spent::Fingerprint;
+
+use super::revoking::{attempt_with, running};
+use super::users::*;
+use super::*;
+
+fn account(id: &str) -> Granted {
+    Granted {
+        account: Account::new(id, ""),
+        ..Granted::default()
+    }
+}
+
+fn bot(token: u64) -> Granted {
+    Granted {
+        token: Some(GrantToken::Access(Fingerprint(token))),
+        ..Granted::default()
+    }
+}
+
+#[test]
+fn a_disconnect_revokes_only_what_nobody_else_depends_on() {
+    // The number of running revocations after the first user has left, and after the second.
+    for (reach, grants, expected) in [
+        (None, [account(""), account("")], [1, 2]),
+        (None, [account("a"), account("b")], [1, 2]),
+        (None, [account("a"), account("a")], [0, 2]),
+        (Some(Reach::Account), [account("a"), account("a")], [0, 1]),
+        (Some(Reach::Login), [account("a"), account("a")], [1, 2]),
+        (Some(Reach::Login), [bot(1), bot(1)], [0, 1]),
+        (None, [bot(1), bot(2)], [1, 2]),
+    ] {
+        let mut w = with_users(&grants);
+        let mut template = material(&[]);
+        template.config.revocation.reach = reach;
+        w.done(Command::UpdateConnector(Box::new(UpdateConnector {
+            template: Some(template),
+            ..update(&w)
+        })));
+
+        let counts = [1, 2].map(|user| {
+            leave(&mut w, user, false);
+            running(&w).len()
+        });
+        assert_eq!(counts, expected, "{reach:?} {grants:?}");
+    }
+}
+
+#[test]
+fn a_retry_waits_for_a_user_who_has_connected_the_account_since() {
+    let mut w = with_users(&[account("a")]);
+    leave(&mut w, 1, false);
+    attempt_with(&mut w, Some(failure(FailureClass::Transient)));
+
+    import(&mut w, 2, &account("a"));
+    attempt_with(&mut w, None);
+    assert!(
+        w.state
+            .revocations
+            .values()
+            .any(|r| r.work().is_some_and(|work| work.is_deferred))
+    );
+
+    leave(&mut w, 2, true);
+    assert!(
+        w.state.revocations.is_empty(),
+        "no token stays once the last holder keeps the grant"
+    );
+}
+
+#[test]
+fn a_corrected_client_secret_retries_a_rejected_revocation_immediately() {
+    let mut w = with_users(&[account("a")]);
+    leave(&mut w, 1, false);
+    for _ in 0..5 {
+        attempt_with(&mut w, Some(invalid_client()));
+    }
+    assert!(running(&w)[0].work().unwrap().next_at() > w.now);
+
+    let template = Some(material(&[("client_secret", "s-2")]));
+    w.done(Command::UpdateConnector(Box::new(UpdateConnector {
+        template,
+        ..update(&w)
+    })));
+    assert!(running(&w)[0].work().unwrap().next_at() <= w.now);
+}
