@@ -34,9 +34,14 @@ impl AllowedNetworks {
                 .iter()
                 .any(|network| network.contains(address.ip().to_canonical()))
         });
-        let address = allowed.min_by_key(std::net::SocketAddr::is_ipv6).ok_or_else(|| {
-            format!("plain HTTP is not allowed, because {host} has no address in the replicas' routes.allow_http_networks")
-        })?;
+        let address = allowed
+            .min_by_key(std::net::SocketAddr::is_ipv6)
+            .ok_or_else(|| {
+                format!(
+                    "plain HTTP is not allowed, because {host} has no address in the replicas' \
+                     routes.allow_http_networks"
+                )
+            })?;
 
         request
             .headers_mut()

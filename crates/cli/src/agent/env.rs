@@ -20,11 +20,15 @@ use crate::common::gateways::ClientArgs;
 use crate::helpers::source::quoted;
 
 pub(super) const HELP: &str = "\
-Prints placeholders, proxy settings and base URLs as NAME=VALUE. With --url they contain the sandbox's
-secret, which works only at an agent, until the sandbox ends or `evermint sandbox revoke`.
+Prints placeholders, proxy settings and base URLs as NAME=VALUE. With \
+                               --url they contain the sandbox's
+secret, which works only at an agent, \
+                               until the sandbox ends or `evermint sandbox revoke`.
 
 Examples:
-  evermint agent env --sandbox task-17 --url http://agent:7480 --files /etc/evermint-agent > task.env
+  evermint \
+                               agent env --sandbox task-17 --url http://agent:7480 --files \
+                               /etc/evermint-agent > task.env
       For docker run --env-file, or kubectl create secret generic --from-env-file.
   eval \"$(evermint agent env --sandbox agent-1 --shell)\"
       For a shell beside `evermint agent serve --sandbox agent-1`.";

@@ -24,8 +24,9 @@ pub(super) fn shared_grants(files: &Files, plan: &Results<'_>) -> Vec<String> {
                 && !(is_stored && was_stored)
             {
                 problems.push(format!(
-                    "{}: {name}: its refresh token is also that of {other}, and a second use may revoke the grant; \
-                     authorize once for each, or set replay_policy: reusable if the issuer does not rotate it",
+                    "{}: {name}: its refresh token is also that of {other}, and a second use may \
+                     revoke the grant; authorize once for each, or set replay_policy: reusable if \
+                     the issuer does not rotate it",
                     files.objects[*name].place("")
                 ));
             }
@@ -84,13 +85,23 @@ pub(super) fn lifted_by_blanks(files: &Files, plan: &Results<'_>) -> Vec<String>
     let changes = plan
         .iter()
         .flat_map(|(name, result)| result.changes.iter().map(move |change| (*name, change)));
-    let lifted = changes.filter(|(_, change)| change.widens).filter_map(|(name, change)| {
-        let (declared, field) = (&files.objects[name], change.field.rsplit('.').next()?);
-        let key = if name.kind == Kind::Sandbox { field.trim_end_matches("_rules") } else { field };
-        (key != "rules" && declared.has_empty_list(key)).then(|| {
-            format!("{}: {name}: {key} is empty, which would lift a restriction; fill it in, or leave it out", declared.place(key))
-        })
-    });
+    let lifted = changes
+        .filter(|(_, change)| change.widens)
+        .filter_map(|(name, change)| {
+            let (declared, field) = (&files.objects[name], change.field.rsplit('.').next()?);
+            let key = if name.kind == Kind::Sandbox {
+                field.trim_end_matches("_rules")
+            } else {
+                field
+            };
+            (key != "rules" && declared.has_empty_list(key)).then(|| {
+                format!(
+                    "{}: {name}: {key} is empty, which would lift a restriction; fill it in, or \
+                     leave it out",
+                    declared.place(key)
+                )
+            })
+        });
     lifted.collect()
 }
 
@@ -99,10 +110,13 @@ pub(super) fn beyond_quotas(files: &Files, plan: &Results<'_>, room: &Room) -> V
     let new: Vec<_> = created(plan).collect();
     let kinds = new.chunk_by(|a, b| (&a.workspace, a.kind) == (&b.workspace, b.kind));
     let problems = kinds.filter_map(|names| {
-        let free = *room.get(&names[0].workspace)?.get(&names[0].kind.to_string())?;
+        let free = *room
+            .get(&names[0].workspace)?
+            .get(&names[0].kind.to_string())?;
         let name = *names.get(free as usize)?;
         Some(format!(
-            "{}: {name}: the files add {} of this kind, and the workspace has room for {free}; use another workspace, or have the limit raised",
+            "{}: {name}: the files add {} of this kind, and the workspace has room for {free}; \
+             use another workspace, or have the limit raised",
             files.objects[name].place(""),
             names.len()
         ))

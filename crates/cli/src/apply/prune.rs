@@ -85,7 +85,10 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         .iter()
         .filter(|(name, has_grant)| name.kind == Kind::Connector && **has_grant);
     problems.extend(connected.map(|(name, _)| {
-        format!("{name} has users, which --prune never deletes; use `evermint connector delete --delete-connections`")
+        format!(
+            "{name} has users, which --prune never deletes; use `evermint connector delete \
+             --delete-connections`"
+        )
     }));
     for (user, resource) in declared.chain(others) {
         let kinds = resource
@@ -132,9 +135,12 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
         }
     }
     let left_alone = kept.values().map(|names| {
-let names = names.join(", ");
-format!("the set also has objects that this run does not prune: {names}; to delete them, declare their workspace with `providers: []`")
-});
+        let names = names.join(", ");
+        format!(
+            "the set also has objects that this run does not prune: {names}; to delete them, \
+             declare their workspace with `providers: []`"
+        )
+    });
     Ok(Pruning {
         obsolete,
         left_alone: left_alone.collect(),

@@ -65,7 +65,10 @@ impl Render for ConnectorExplanation {
             page.line(Cell::new("no user of this connector fails", Tone::Good));
         }
         if self.webhooks.as_ref().is_some_and(Vec::is_empty) {
-            page.line("the workspace has no webhook, so the app learns of an ended grant only when it reads the token");
+            page.line(
+                "the workspace has no webhook, so the app learns of an ended grant only when it \
+                 reads the token",
+            );
         }
         for finding in self.webhooks.iter().flatten().filter_map(of_webhook) {
             page.line(finding.cell());

@@ -151,7 +151,8 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
     let (imported, skipped) = (total.imported, total.skipped);
     client.out.show_as(&total, |page| {
         page.line(format!(
-            "{imported} imported, {skipped} skipped because they have a connection or were disconnected"
+            "{imported} imported, {skipped} skipped because they have a connection or were \
+             disconnected"
         ));
     })
 }

@@ -54,7 +54,10 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
     match (status.leader, status.tolerated_failures) {
         (_, None) => findings.problem(
             "quorum",
-            format!("replica {} reaches no majority of the voters, so it refreshes no token", status.replica),
+            format!(
+                "replica {} reaches no majority of the voters, so it refreshes no token",
+                status.replica
+            ),
             &recover,
         ),
         (None, _) => findings.problem(
@@ -65,7 +68,10 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
         (_, Some(0)) if voters > 1 => findings.problem(
             "quorum",
             "the loss of one more voter stops all refreshes",
-            &format!("{start}; replace a lost replica with a new one, and remove it with `evermint cluster remove ID`"),
+            &format!(
+                "{start}; replace a lost replica with a new one, and remove it with `evermint \
+                 cluster remove ID`"
+            ),
         ),
         (_, Some(0)) => findings.warning(
             "quorum",

@@ -226,9 +226,13 @@ async fn identity_issuers(
             "" => findings.ok("identity", format!("the replica gets the keys of {issuer}")),
             problem => findings.problem(
                 "identity",
-                format!("{rules} identity rules, such as that of {example}, accept no token of {issuer}: {problem}"),
-                "the issuer has to be exactly the `iss` of its tokens: if it is not, create the client or sandbox \
-                 again; if it is, let the replicas reach and trust it (settings `issuers.*`)",
+                format!(
+                    "{rules} identity rules, such as that of {example}, accept no token of \
+                     {issuer}: {problem}"
+                ),
+                "the issuer has to be exactly the `iss` of its tokens: if it is not, create the \
+                 client or sandbox again; if it is, let the replicas reach and trust it (settings \
+                 `issuers.*`)",
             ),
         }
     }

@@ -82,11 +82,31 @@ pub(super) async fn commands(
     };
     match verifier {
         Some(Verifier::Aws) => trust.aws(),
-        Some(Verifier::Google) => { let project = if exists { google_project(provider, client).await? } else { None }; Ok(trust.google(project.as_deref())) },
+        Some(Verifier::Google) => {
+            let project = if exists {
+                google_project(provider, client).await?
+            } else {
+                None
+            };
+            Ok(trust.google(project.as_deref()))
+        }
         Some(Verifier::Azure) => Ok(trust.azure()),
         Some(Verifier::Anthropic) => trust.anthropic(),
-        Some(Verifier::Openai) => Ok(trust.values("In the settings of your OpenAI organization, add a workload identity provider, and one mapping of sub to a service account", audience_at("https://auth.openai.com"))),
-        None => Ok(trust.values("Let the issuer accept RS256 tokens with exactly these claims", default_audience(refresh.strategy.parse().unwrap_or(Strategy::OAuth2JwtBearer), &trust.token_url))),
+        Some(Verifier::Openai) => Ok(trust.values(
+            "In the settings of your OpenAI organization, add a workload identity provider, and \
+             one mapping of sub to a service account",
+            audience_at("https://auth.openai.com"),
+        )),
+        None => Ok(trust.values(
+            "Let the issuer accept RS256 tokens with exactly these claims",
+            default_audience(
+                refresh
+                    .strategy
+                    .parse()
+                    .unwrap_or(Strategy::OAuth2JwtBearer),
+                &trust.token_url,
+            ),
+        )),
     }
 }
 
@@ -183,7 +203,12 @@ aws iam create-role --path "${{ROLE%/*}}/" --role-name "${{ROLE##*/}}" \
     }
 
     fn google(&self, project: Option<&str>) -> String {
-        let pool = self.variable("AUDIENCE", "audience", "//iam.googleapis.com/projects/NUMBER/locations/global/workloadIdentityPools/POOL/providers/NAME");
+        let pool = self.variable(
+            "AUDIENCE",
+            "audience",
+            "//iam.googleapis.com/projects/NUMBER/locations/global/workloadIdentityPools/POOL/\
+             providers/NAME",
+        );
         let (issuer, subject) = (quoted(&self.identity.issuer), quoted(&self.subject));
         let (mut keys, mut options) = (String::new(), String::new());
         let mut replacement = "";

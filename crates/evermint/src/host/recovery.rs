@@ -162,10 +162,11 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
         page.line("never start a replica of the old cluster again");
         if stopped > 0 {
             let text = format!(
-                "{stopped} credentials have a single-use refresh token that may have been used since; \
-                 their refresh is stopped: `evermint provider refresh status --problems --all-workspaces` lists them, and \
-                 `evermint provider rotate --restored --all-workspaces` uses them; for the users of a connector, \
-                 `evermint connector update NAME --resume` does"
+                "{stopped} credentials have a single-use refresh token that may have been used \
+                 since; their refresh is stopped: `evermint provider refresh status --problems \
+                 --all-workspaces` lists them, and `evermint provider rotate --restored \
+                 --all-workspaces` uses them; for the users of a connector, `evermint connector \
+                 update NAME --resume` does"
             );
             page.line(Cell::new(text, Tone::Warn));
         }

@@ -131,8 +131,8 @@ impl Operations {
         answer.map(Claim::Answered).ok_or_else(|| {
             error::new(
                 Reason::IdempotencyKeyUnanswered,
-                "the first request with this idempotency key may have taken effect, and its answer is not stored; \
-                 check the state before you repeat it with a new key",
+                "the first request with this idempotency key may have taken effect, and its \
+                 answer is not stored; check the state before you repeat it with a new key",
             )
         })
     }

@@ -33,9 +33,14 @@ pub struct PublishedPort {
 impl PublishedPort {
     pub(super) async fn listen(self) -> Result<TcpListener, Error> {
         let Self { host, sandbox } = self;
-        TcpListener::bind((Ipv4Addr::LOCALHOST, host)).await.map_err(|error| {
-            failed(format!("cannot publish port {host}: {error}; choose another with --publish HOST_PORT:{sandbox}"))
-        })
+        TcpListener::bind((Ipv4Addr::LOCALHOST, host))
+            .await
+            .map_err(|error| {
+                failed(format!(
+                    "cannot publish port {host}: {error}; choose another with --publish \
+                     HOST_PORT:{sandbox}"
+                ))
+            })
     }
 }
 

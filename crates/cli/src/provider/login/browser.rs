@@ -56,7 +56,9 @@ impl Redirect {
             return RedirectUri::usual(rules).ok_or_else(|| {
                 advised(
                     "this service accepts only https redirect URIs",
-                    "set login.public_url on the replicas; or register the URL of any page of yours there and add --redirect-uri URL; after the login, paste the browser's address here",
+                    "set login.public_url on the replicas; or register the URL of any page of \
+                     yours there and add --redirect-uri URL; after the login, paste the browser's \
+                     address here",
                 )
             });
         };
@@ -86,7 +88,8 @@ impl Redirect {
         let listener = TcpListener::bind((host, port)).await.map_err(|error| {
             advised(
                 format!("cannot listen on {host}:{port} for the redirect: {error}"),
-                "end the program that has the port, or register another port and add --redirect-uri",
+                "end the program that has the port, or register another port and add \
+                 --redirect-uri",
             )
         })?;
         Ok(Self {
@@ -137,7 +140,10 @@ impl Redirect {
             None => drop(found),
         }
         let grant = redirected.recv().await.ok_or_else(|| {
-            usage("nothing can receive the redirect: paste the address of the last page into standard input")
+            usage(
+                "nothing can receive the redirect: paste the address of the last page into \
+                 standard input",
+            )
         })?;
         Ok(grant?)
     }

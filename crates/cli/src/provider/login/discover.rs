@@ -305,7 +305,8 @@ impl Client<'_> {
         let registered = registered.map_err(|problem| {
             advised(
                 format!("cannot register a client: {problem}"),
-                "register one at the issuer and add --config client_id=ID, or try another --redirect-uri",
+                "register one at the issuer and add --config client_id=ID, or try another \
+                 --redirect-uri",
             )
         })?;
         draft.has_new_client = true;

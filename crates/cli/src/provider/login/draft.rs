@@ -79,8 +79,13 @@ impl Draft {
         let spec = spec.ok_or_else(|| {
             let id = &profile.id;
             advised(
-                format!("providers of type {id} have no login: {strategy} does not mint their credentials"),
-                format!("`evermint provider profile list` shows the types with the strategy {strategy}"),
+                format!(
+                    "providers of type {id} have no login: {strategy} does not mint their \
+                     credentials"
+                ),
+                format!(
+                    "`evermint provider profile list` shows the types with the strategy {strategy}"
+                ),
             )
         })?;
         let mut draft = Self {

@@ -26,7 +26,11 @@ pub(super) fn settings(request: v1::SetClusterIdentityRequest) -> Result<IssuerS
     if url.is_some_and(|url| {
         Format::Url.check(url).is_err() || url.len() > URL_MAX || !is_normal(url)
     }) {
-        fields.problem("issuer", "must be an https URL of at most 255 characters, with its host in lower case, and without port 443 or a query");
+        fields.problem(
+            "issuer",
+            "must be an https URL of at most 255 characters, with its host in lower case, and \
+             without port 443 or a query",
+        );
     }
     for (field, names) in [
         ("allow_workspaces", &request.allow_workspaces),

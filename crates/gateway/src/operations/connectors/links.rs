@@ -107,7 +107,11 @@ impl Operations {
         let rules = UserSettings::of(&state, found.as_ref().map(CatalogEntry::profile), connector);
         let (mut fields, mut given) = (RequestValidator::default(), request.settings.clone());
         for name in request.settings.keys().filter(|name| rules.is_fixed(name)) {
-            fields.problem(entry("config", name), "is set by the connector for all users; a connector without it takes it from each link");
+            fields.problem(
+                entry("config", name),
+                "is set by the connector for all users; a connector without it takes it from each \
+                 link",
+            );
             given.remove(name);
         }
         let known = connection.map(|c| c.user_settings()).unwrap_or_default();

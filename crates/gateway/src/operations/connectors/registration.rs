@@ -81,11 +81,18 @@ impl Operations {
         };
 
         let order = order(planned.login_refresh()?, Instant::now() + CHECK_TIMEOUT);
-        self.ports.prober.replace_client(order, registration).await.map_err(|problem| {
-            let name = &connector.name;
-            let message = format!("the issuer has deleted the client of connector {name}, and no new one can be registered: {problem}");
-            error::new(Reason::FailedPrecondition, message)
-        })
+        self.ports
+            .prober
+            .replace_client(order, registration)
+            .await
+            .map_err(|problem| {
+                let name = &connector.name;
+                let message = format!(
+                    "the issuer has deleted the client of connector {name}, and no new one can be \
+                     registered: {problem}"
+                );
+                error::new(Reason::FailedPrecondition, message)
+            })
     }
 }
 

@@ -73,7 +73,8 @@ impl Operations {
             is_loopback(&Url::parse(address).ok()?).then(|| address.clone())
         };
         let public = self.login.public_url.clone().or_else(own).ok_or_else(|| {
-            let message = "the replica has no address for logins; set login.public_url to the https URL at which browsers reach its API";
+            let message = "the replica has no address for logins; set login.public_url to the \
+                           https URL at which browsers reach its API";
             error::new(Reason::NoPublicUrl, message)
         })?;
         Ok([public.trim_end_matches('/'), PAGES, page].concat())

@@ -374,7 +374,8 @@ impl<'a> Planner<'a> {
     ) {
         if self.profile.is_none() && self.change.kind.is_some() {
             changes.warnings.push(format!(
-                "no profile describes the type {}, so agents know no API for its credentials; `evermint provider profile list` shows the types",
+                "no profile describes the type {}, so agents know no API for its credentials; \
+                 `evermint provider profile list` shows the types",
                 provider.kind
             ));
         }

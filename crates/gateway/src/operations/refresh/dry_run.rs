@@ -108,11 +108,16 @@ impl DryRun {
             Some(Ok(minted)) => self.minted(minted),
             Some(Err(failure)) => self.failed("mint", &failure),
             None if is_unreachable => self.skipped("mint", "the endpoint cannot be reached"),
-None if !strategy.consumes_material() => self.skipped("mint", "the issuer may accept the token in the file only once, so a dry run never sends it"),
+            None if !strategy.consumes_material() => self.skipped(
+                "mint",
+                "the issuer may accept the token in the file only once, so a dry run never sends \
+                 it",
+            ),
             None => self.skipped(
                 "mint",
                 format!(
-                    "{strategy} uses its material up, so a dry run never sends it; `evermint provider rotate --wait` mints"
+                    "{strategy} uses its material up, so a dry run never sends it; `evermint \
+                     provider rotate --wait` mints"
                 ),
             ),
         }

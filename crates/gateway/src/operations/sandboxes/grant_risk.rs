@@ -32,10 +32,14 @@ impl Operations {
                 .grant
                 .is_some();
         let is_first = !derived::of(before, &parent.id).any(|child| child.borrows_tickets());
-        (is_first && !is_known).then(|| format!(
-            "this narrowing uses the refresh token of provider {}: some issuers then narrow the whole grant, and a lost answer can end it; `--narrow by=token-exchange` avoids both where the issuer supports it",
-            provider.name
-        ))
+        (is_first && !is_known).then(|| {
+            format!(
+                "this narrowing uses the refresh token of provider {}: some issuers then narrow \
+                 the whole grant, and a lost answer can end it; `--narrow by=token-exchange` \
+                 avoids both where the issuer supports it",
+                provider.name
+            )
+        })
     }
 
     /// [`narrowing_risk`](Self::narrowing_risk) for all narrowings of a sandbox or a client.

@@ -124,7 +124,8 @@ impl Configs {
         if !dropped.is_empty() {
             let shown = scope.display(&copy.original);
             scope.warn(format!(
-                "the command's changes to {} in {shown} applied only inside the sandbox; to keep such changes, use --write {shown}",
+                "the command's changes to {} in {shown} applied only inside the sandbox; to keep \
+                 such changes, use --write {shown}",
                 list(&dropped)
             ));
         }
@@ -165,10 +166,13 @@ impl Configs {
                 .and_then(|name| entry.create(&safe).map(|()| name));
             scope.warn(match replaced {
                 Ok(name) => format!(
-                    "{shown} had {problem}, which could run code outside the sandbox and were reverted; \
-                     if they were yours, restore them from {name}"
+                    "{shown} had {problem}, which could run code outside the sandbox and were \
+                     reverted; if they were yours, restore them from {name}"
                 ),
-                Err(error) => format!("{shown} has {problem} and cannot be restored ({error}); review it before you run git"),
+                Err(error) => format!(
+                    "{shown} has {problem} and cannot be restored ({error}); review it before you \
+                     run git"
+                ),
             });
         }
         self.accepted.insert(path.to_owned(), safe);

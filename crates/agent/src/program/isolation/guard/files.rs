@@ -175,10 +175,13 @@ impl ProtectedFiles {
                 Expected::Link(target) if path.read_link().is_ok_and(|now| now == *target) => {}
                 Expected::ReadOnly { file, .. } if current == *file => {}
                 // Only a process outside the sandbox can replace a mount point, and the kernel then drops the mount.
-                Expected::ReadOnly { parent, .. } if file_id(dir) == *parent => scope.warn(format!(
-                    "{} was replaced from outside the sandbox, which made it writable for the rest of the run; review it",
-                    scope.display(path)
-                )),
+                Expected::ReadOnly { parent, .. } if file_id(dir) == *parent => {
+                    scope.warn(format!(
+                        "{} was replaced from outside the sandbox, which made it writable for the \
+                         rest of the run; review it",
+                        scope.display(path)
+                    ))
+                }
                 _ => scope.quarantine(path),
             }
         }

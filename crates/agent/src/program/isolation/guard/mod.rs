@@ -230,13 +230,15 @@ impl Scope {
         let shown = self.display(path);
         match Entry::at(path).and_then(|entry| entry.quarantine()) {
             Ok(name) => self.warn(format!(
-                "{shown} was written during the run and could run code outside the sandbox, so it was renamed to {}; \
-                 review it before you rename it back, or allow it with --write {shown}",
+                "{shown} was written during the run and could run code outside the sandbox, so it \
+                 was renamed to {}; review it before you rename it back, or allow it with --write \
+                 {shown}",
                 name.escape_debug()
             )),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => self.warn(format!(
-                "{shown} could run code outside the sandbox and cannot be renamed ({error}); review it now"
+                "{shown} could run code outside the sandbox and cannot be renamed ({error}); \
+                 review it now"
             )),
         }
     }
