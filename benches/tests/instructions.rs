@@ -188,7 +188,7 @@ async fn start() -> (FakeCluster, LocalApi) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     tokio::spawn(serve(
         listener,
-        cluster.ports(),
+        evermint_gateway::testing::ports(&cluster),
         config,
         CancellationToken::new(),
     ));

@@ -196,7 +196,7 @@ mod tests {
 
     /// A cluster with one credential, for which [`TICKET`] was granted.
     fn ticketed() -> (Arc<FakeCluster>, CredentialId) {
-        let cluster = FakeCluster::new(Settings::default(), Arc::new(TokioClock::default()));
+        let cluster = FakeCluster::checked(Settings::default(), Arc::new(TokioClock::default()));
         let credential = CredentialId {
             provider: cluster.provider(1, "p"),
             key: CredentialKey::new("TOKEN").unwrap(),
@@ -239,11 +239,11 @@ mod tests {
         };
         assert_eq!(check.clone().confirm().await, Ok(()));
 
-        cluster.lose_leader();
+        cluster.cut_off();
         let refused = check.clone().confirm().await.unwrap_err();
         assert!(refused.contains("no leader"), "{refused}");
 
-        cluster.heal();
+        cluster.reconnect();
         let ticket = TICKET;
         cluster.apply(Command::ExpireTicket(ExpireTicket { credential, ticket }));
         let refused = check.confirm().await;

@@ -73,7 +73,7 @@ impl World {
 
     fn of(settings: Settings, scripts: impl IntoIterator<Item = Script>) -> Self {
         let clock = Arc::new(TokioClock::default());
-        let cluster = FakeCluster::new(settings, Arc::clone(&clock));
+        let cluster = FakeCluster::checked(settings, Arc::clone(&clock));
         let dir = tempfile::tempdir().unwrap();
         Journal::create(&dir.path().join("journal")).unwrap();
         Self {
@@ -93,7 +93,7 @@ impl World {
             proposer: self.cluster.clone(),
             view: self.cluster.clone(),
             minter: self.minter.clone(),
-            keyring: self.cluster.keyring(),
+            keyring: Arc::clone(self.cluster.keyring()),
             clock,
             journal_dir: self.dir.path().join("journal"),
             responses: Arc::new(Responses::open(self.dir.path().join("responses")).unwrap()),
@@ -412,7 +412,7 @@ async fn an_actor_that_fails_after_its_shard_was_lost_still_hands_its_answer_in(
     w.until("a ticket", &id, |c| c.ticket().is_some()).await;
     // The request is sent, and not answered yet.
     tokio::time::sleep(Duration::from_millis(50)).await;
-    w.cluster.lose_leader();
+    w.cluster.cut_off();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let journalled = w.journal().pop().map(|entry| entry.progress);
     assert!(
@@ -430,7 +430,7 @@ async fn an_actor_that_fails_after_its_shard_was_lost_still_hands_its_answer_in(
     tokio::time::timeout(Duration::from_secs(30), gone_down)
         .await
         .expect("its actor goes down");
-    w.cluster.heal();
+    w.cluster.reconnect();
     w.generation(&id, 1).await;
     assert_eq!(w.presented(), ["rt-0"]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
@@ -545,14 +545,14 @@ async fn a_shard_that_comes_back_while_it_finishes_goes_on_with_all_its_credenti
 async fn nothing_is_sent_without_a_leader_and_nothing_twice_when_answers_are_lost() {
     let w = World::new([mints()]);
     let id = w.grant(1);
-    w.cluster.lose_leader();
+    w.cluster.cut_off();
     let tree = w.tree().await;
     tokio::time::sleep(Duration::from_secs(300)).await;
     assert_eq!(w.minter.orders().len(), 0);
     w.cluster.lose_answers();
     w.generation(&id, 1).await;
     assert_eq!(w.minter.orders().len(), 1);
-    w.cluster.heal();
+    w.cluster.reconnect();
     w.generation(&id, 2).await;
     assert_eq!(w.presented(), ["rt-0", "rt-1"]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);

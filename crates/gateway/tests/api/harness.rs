@@ -40,7 +40,7 @@ impl Harness {
 
     pub(crate) async fn with(config: Config) -> Self {
         let cluster = FakeCluster::new();
-        let ports = cluster.ports_with(Arc::new(WantMaterial));
+        let ports = evermint_gateway::testing::ports_with(&cluster, Arc::new(WantMaterial));
         Self::over(cluster, ports, config).await
     }
 
@@ -49,7 +49,7 @@ impl Harness {
         let cluster = FakeCluster::new();
         let ports = Ports {
             web,
-            ..cluster.ports_with(Arc::new(WantMaterial))
+            ..evermint_gateway::testing::ports_with(&cluster, Arc::new(WantMaterial))
         };
         Self::over(cluster, ports, config).await
     }
@@ -60,7 +60,12 @@ impl Harness {
     }
 
     pub(crate) async fn beside_with(&self, config: Config) -> Self {
-        Self::over(self.cluster.clone(), self.cluster.ports(), config).await
+        Self::over(
+            self.cluster.clone(),
+            evermint_gateway::testing::ports(&self.cluster),
+            config,
+        )
+        .await
     }
 
     /// Lets the cluster use all features of this version.

@@ -196,7 +196,7 @@ async fn a_certificate_that_cannot_be_used_is_named() {
         let cluster = evermint_gateway::testing::FakeCluster::new();
         let error: ServerError = serve(
             TcpListener::bind("127.0.0.1:0").await.unwrap(),
-            cluster.ports(),
+            evermint_gateway::testing::ports(&cluster),
             Config {
                 tls: Some(files),
                 ..config()

@@ -102,13 +102,13 @@ struct World {
 impl World {
     async fn new() -> Self {
         let clock = Arc::new(TokioClock::default());
-        let cluster = FakeCluster::new(Settings::default(), Arc::clone(&clock));
+        let cluster = FakeCluster::checked(Settings::default(), Arc::clone(&clock));
         let (dir, responses) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let tree = Tree::start(Config {
             proposer: cluster.clone(),
             view: cluster.clone(),
             minter: Arc::new(minter(|_| ())),
-            keyring: cluster.keyring(),
+            keyring: Arc::clone(cluster.keyring()),
             clock,
             journal_dir: dir.path().to_owned(),
             responses: Arc::new(Responses::open(responses.path()).unwrap()),

@@ -14,8 +14,8 @@ pub struct TokioClock {
     wall_ahead: AtomicU64,
 }
 
-/// Start of the wall clock, in milliseconds since 1970.
-const WALL_START: u64 = 1_800_000_000_000;
+/// The time at which the wall clock starts.
+pub const START: UnixMs = UnixMs(1_800_000_000_000);
 
 impl Default for TokioClock {
     fn default() -> Self {
@@ -45,7 +45,7 @@ impl Clock for TokioClock {
         Clocks {
             mono: MonoMs(ms),
             boot: MonoMs(ms + self.boot_ahead.load(Ordering::Relaxed)),
-            wall: UnixMs(WALL_START + ms + self.wall_ahead.load(Ordering::Relaxed)),
+            wall: UnixMs(START.0 + ms + self.wall_ahead.load(Ordering::Relaxed)),
         }
     }
 }

@@ -1,4 +1,7 @@
-//! A cluster in memory: one state, the real `apply`, and a leader that can be unavailable.
+//! One replica of a cluster in memory, with the real `apply`.
+//!
+//! Tests can [delay](FakeCluster::hold) its entries, cut its contact to the leader, and lose responses. Its clock follows
+//! tokio's, which a test may pause.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,97 +12,131 @@ use evermint_core::apply::apply;
 use evermint_core::audit::Origin;
 use evermint_core::command::{Answer, AssignShards, Bootstrap, Command, CreateProvider, Proposal};
 use evermint_core::id::{
-    CredentialId, InstallationId, Name, Position, ProviderId, ProviderType, ReplicaId, RequestId,
-    SessionId, ShardId, Workspace,
+    InstallationId, Name, Position, ProviderId, ProviderType, ReplicaId, RequestId, SessionId,
+    ShardId, Workspace,
 };
 use evermint_core::invariant;
-use evermint_core::port::{Change, Clock, ProposeError, Proposer, StateView, Touched};
+use evermint_core::port::{Change, Clock as _, ProposeError, Proposer, StateView, Touched};
+use evermint_core::record::Key;
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
-use evermint_core::time::UnixMs;
-use evermint_seal::{Kek, Keyring};
-use futures::StreamExt;
+use evermint_core::time::{UnixMs, millis};
+use evermint_seal::{Kek, Keyring, generate_data_key};
+use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use tokio::sync::{broadcast, watch};
+use tokio::time::Instant;
 use tokio_stream::wrappers::BroadcastStream;
+use uuid::Uuid;
 
 use crate::{DATA_KEY, TokioClock};
 
-/// A [`Proposer`] and a [`StateView`] over one state in memory.
-pub struct FakeCluster {
+/// Number of changes that a slow reader may be behind before they are merged.
+const CHANGES_MAX: usize = 64;
+
+/// One replica of a cluster in memory. It implements all traits; cloning it is cheap.
+#[derive(Clone)]
+pub struct FakeCluster(Arc<Cluster>);
+
+struct Cluster {
     inner: Mutex<Inner>,
     changes: broadcast::Sender<Change>,
     applied: watch::Sender<Position>,
     clock: Arc<TokioClock>,
     keyring: Arc<Keyring>,
-    me: (ReplicaId, SessionId),
 }
 
 struct Inner {
-    state: State,
-    requests: u128,
-    trouble: Trouble,
-    staleness: Option<Duration>,
+    /// The committed state.
+    committed: State,
+    /// The part that this replica has applied.
+    visible: Arc<State>,
+    /// Committed entries that are not applied here, and since when.
+    backlog: Option<(Instant, Vec<Key>)>,
+    /// Whether other replicas know what this one knows.
+    others_know: bool,
+    contact: LeaderContact,
+    faults: Vec<ProposeError>,
+    log: Vec<Command>,
+    /// Whether the responses to all proposals are lost.
+    loses_answers: bool,
+    /// Whether each command is checked against the invariants, which is slow for a large state.
+    is_checked: bool,
+    /// How far the cluster clock is ahead of real time.
+    ahead: Duration,
 }
 
-/// A fault of proposals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trouble {
-    None,
-    NoLeader,
-    AnswersLost,
+/// The replica's contact with the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LeaderContact {
+    Never,
+    Connected,
+    LostAt(Instant),
 }
 
 impl FakeCluster {
-    /// Creates a bootstrapped cluster with one replica that owns every shard.
-    pub fn new(settings: Settings, clock: Arc<TokioClock>) -> Arc<Self> {
-        let me = (ReplicaId(1), SessionId(77));
-        let kek = Kek::generate().expect("the system has randomness");
-        let wrapped = evermint_seal::generate_data_key(&kek).expect("the system has randomness");
-        let keyring = Keyring::new(kek);
-        keyring
-            .load([(DATA_KEY, &wrapped)])
-            .expect("it was wrapped by the same key");
-        let cluster = Self {
+    /// Creates a bootstrapped cluster with a new keyring, whose replica 1 owns every shard.
+    pub fn new() -> Self {
+        Self::bootstrap(
+            Settings {
+                shards: 4,
+                ..Settings::default()
+            },
+            Arc::default(),
+        )
+    }
+
+    /// Like [`new`](Self::new), for tests that run actors: it shares their clock, and checks the invariants after each command.
+    pub fn checked(settings: Settings, clock: Arc<TokioClock>) -> Arc<Self> {
+        let cluster = Self::bootstrap(settings, clock);
+        cluster.lock().is_checked = true;
+        Arc::new(cluster)
+    }
+
+    fn bootstrap(settings: Settings, clock: Arc<TokioClock>) -> Self {
+        let kek = Kek::generate().expect("the system gives random bytes");
+        let wrapped = generate_data_key(&kek).expect("the system gives random bytes");
+        let keyring = Arc::new(Keyring::new(kek));
+        let cluster = Self(Arc::new(Cluster {
             inner: Mutex::new(Inner {
-                state: State::default(),
-                requests: 0,
-                trouble: Trouble::None,
-                staleness: Some(Duration::ZERO),
+                committed: State::default(),
+                visible: Arc::new(State::default()),
+                backlog: None,
+                others_know: true,
+                contact: LeaderContact::Connected,
+                faults: Vec::new(),
+                log: Vec::new(),
+                loses_answers: false,
+                is_checked: false,
+                ahead: Duration::ZERO,
             }),
-            changes: broadcast::channel(1024).0,
-            applied: watch::channel(Position(0)).0,
+            changes: broadcast::Sender::new(CHANGES_MAX),
+            applied: watch::Sender::new(Position(0)),
             clock,
-            keyring: Arc::new(keyring),
-            me,
-        };
-        let shards = settings.shards;
+            keyring,
+        }));
+
+        let shards = (0..settings.shards).map(ShardId);
         cluster.apply(Command::Bootstrap(Bootstrap {
             settings,
             data_key: DATA_KEY,
             wrapped,
             installation: InstallationId(1),
-            peer_address: "127.0.0.1:7444".to_owned(),
-            api_address: "http://127.0.0.1:7443".to_owned(),
+            peer_address: "127.0.0.1:1".to_owned(),
+            api_address: "http://127.0.0.1:2".to_owned(),
         }));
-        let cluster = Arc::new(cluster);
-        cluster.assign_all((0..shards).map(ShardId), me.1);
+        cluster.assign_all(shards, cluster.identity().1);
         cluster
-    }
-
-    /// The keyring for the secrets of this cluster.
-    pub fn keyring(&self) -> Arc<Keyring> {
-        Arc::clone(&self.keyring)
     }
 
     /// Assigns `shards` to this replica in the session `session`.
     pub fn assign_all(&self, shards: impl IntoIterator<Item = ShardId>, session: SessionId) {
-        let based_on = self.lock().state.meta.placement_version;
+        let based_on = self.lock().committed.meta.placement_version;
         self.apply(Command::AssignShards(AssignShards {
             based_on,
             moves: shards
                 .into_iter()
-                .map(|shard| (shard, self.me.0, session))
+                .map(|shard| (shard, self.identity().0, session))
                 .collect(),
         }));
     }
@@ -118,62 +155,20 @@ impl FakeCluster {
         ProviderId(id)
     }
 
-    /// Applies a command, also while there is no leader.
-    pub fn apply(&self, command: Command) -> Answer {
-        let mut inner = self.lock();
-        inner.requests += 1;
-        let proposal = Proposal {
-            by: None,
-            request: RequestId(inner.requests),
-            command,
-        };
-        let before = inner.state.clone();
-        let (answer, touched) = apply(&mut inner.state, &proposal, self.clock.read().wall);
-        invariant::check_step(&before, &inner.state).expect("apply keeps the promises");
-        let change = Change {
-            state: Arc::new(inner.state.clone()),
-            touched: Touched::Keys(touched),
-        };
-        self.applied.send_replace(inner.state.meta.position);
-        // There may be no receiver.
-        let _ = self.changes.send(change);
-        answer
-    }
-
     /// Reports that any record may have changed, as a replica does after a jump of the cluster clock.
     pub fn touch_everything(&self) {
         let (state, touched) = (self.state(), Touched::Everything);
         // There may be no receiver.
-        let _ = self.changes.send(Change { state, touched });
-    }
-
-    /// Refuses all proposals from now on, as without a leader.
-    pub fn lose_leader(&self) {
-        self.lock().trouble = Trouble::NoLeader;
-    }
-
-    /// Applies proposals from now on, but loses the responses.
-    pub fn lose_answers(&self) {
-        self.lock().trouble = Trouble::AnswersLost;
-    }
-
-    /// Ends all faults.
-    pub fn heal(&self) {
-        self.lock().trouble = Trouble::None;
-    }
-
-    /// Sets the result of [`StateView::staleness`].
-    pub fn set_staleness(&self, staleness: Option<Duration>) {
-        self.lock().staleness = staleness;
+        let _ = self.0.changes.send(Change { state, touched });
     }
 
     /// Waits until the state satisfies `holds`; also checks the present one.
-    pub async fn until<T>(self: &Arc<Self>, what: &str, holds: impl Fn(&State) -> Option<T>) -> T {
-        let mut applied = self.applied.subscribe();
+    pub async fn until<T>(&self, what: &str, holds: impl Fn(&State) -> Option<T>) -> T {
+        let mut applied = self.0.applied.subscribe();
         let wait = async {
             loop {
                 applied.borrow_and_update();
-                if let Some(found) = holds(&self.lock().state) {
+                if let Some(found) = holds(&self.lock().committed) {
                     return found;
                 }
                 applied.changed().await.expect("the cluster is running");
@@ -185,13 +180,146 @@ impl FakeCluster {
         }
     }
 
-    /// The ids of all credentials, in order.
-    pub fn credentials(&self) -> Vec<CredentialId> {
-        self.lock().state.credentials.keys().cloned().collect()
+    /// The keyring for the secrets of this cluster.
+    pub fn keyring(&self) -> &Arc<Keyring> {
+        &self.0.keyring
+    }
+
+    /// The committed state, which this replica may not have applied yet.
+    pub fn committed(&self) -> State {
+        self.lock().committed.clone()
+    }
+
+    /// Every command that was committed, in order.
+    pub fn log(&self) -> Vec<Command> {
+        self.lock().log.clone()
+    }
+
+    /// From now on, entries do not reach this replica, although it has contact to the leader.
+    pub fn hold(&self) {
+        let start = || (Instant::now(), Vec::new());
+        self.lock().backlog.get_or_insert_with(start);
+    }
+
+    /// Delivers entries again, including the delayed ones.
+    pub fn release(&self) {
+        let mut inner = self.lock();
+        if let Some((_, keys)) = inner.backlog.take() {
+            self.publish(&mut inner, keys);
+        }
+    }
+
+    /// Sets whether other replicas know what this one knows.
+    pub fn others_know(&self, known: bool) {
+        self.lock().others_know = known;
+    }
+
+    /// From now on, this replica has no contact to the leader: its staleness grows, and it can neither
+    /// propose nor read consistently.
+    pub fn cut_off(&self) {
+        self.lock().contact = LeaderContact::LostAt(Instant::now());
+    }
+
+    /// Simulates a replica without any contact to a leader since its start.
+    pub fn never_connected(&self) {
+        self.lock().contact = LeaderContact::Never;
+    }
+
+    /// Restores the contact to the leader, and its responses.
+    pub fn reconnect(&self) {
+        let mut inner = self.lock();
+        inner.contact = LeaderContact::Connected;
+        inner.loses_answers = false;
+    }
+
+    /// From now on, proposals take effect, but their responses are lost.
+    pub fn lose_answers(&self) {
+        let mut inner = self.lock();
+        inner.contact = LeaderContact::Connected;
+        inner.loses_answers = true;
+    }
+
+    /// Makes the next proposal fail with this error; an [unknown](ProposeError::Unknown) one still takes
+    /// effect.
+    pub fn fail_next(&self, error: ProposeError) {
+        self.lock().faults.push(error);
+    }
+
+    /// Sets all clocks ahead.
+    pub fn push_clock(&self, by: Duration) {
+        self.0.clock.set_wall_ahead(millis(by));
+    }
+
+    /// Sets the cluster clock ahead of real time, as wrong wall clocks may.
+    pub fn push_cluster_clock(&self, by: Duration) {
+        self.lock().ahead += by;
+    }
+
+    /// Commits a command directly, without the ports.
+    pub fn apply(&self, command: Command) -> Answer {
+        self.apply_for(None, command)
+    }
+
+    fn apply_for(&self, by: Option<Origin>, command: Command) -> Answer {
+        let at = self.now();
+        let mut inner = self.lock();
+        self.commit(&mut inner, by, command, at)
+    }
+
+    fn commit(
+        &self,
+        inner: &mut Inner,
+        by: Option<Origin>,
+        command: Command,
+        at: UnixMs,
+    ) -> Answer {
+        inner.log.push(command.clone());
+        let proposal = Proposal {
+            by,
+            request: RequestId(Uuid::new_v4().as_u128()),
+            command,
+        };
+
+        let before = inner.is_checked.then(|| inner.committed.clone());
+        let (answer, keys) = apply(&mut inner.committed, &proposal, at);
+        if let Some(before) = before {
+            invariant::check_step(&before, &inner.committed).expect("apply keeps the promises");
+        }
+
+        match &mut inner.backlog {
+            Some((_, backlog)) => backlog.extend(keys),
+            None => self.publish(inner, keys),
+        }
+        answer
+    }
+
+    fn publish(&self, inner: &mut Inner, keys: Vec<Key>) {
+        let state = Arc::new(inner.committed.clone());
+        let data_keys = state.data_keys.iter().map(|(id, key)| (*id, key.as_ref()));
+        self.0.keyring.load(data_keys).expect("the KEK is the same");
+        let position = state.meta.position;
+        inner.visible = Arc::clone(&state);
+        let change = Change {
+            state,
+            touched: Touched::Keys(keys),
+        };
+        // There may be no receiver.
+        let _ = self.0.changes.send(change);
+        self.0.applied.send_replace(position);
+    }
+
+    fn is_connected(&self) -> bool {
+        self.lock().contact == LeaderContact::Connected
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Default for FakeCluster {
+    fn default() -> Self {
+        Self::new()
     }
 }
 
@@ -199,18 +327,26 @@ impl FakeCluster {
 impl Proposer for FakeCluster {
     async fn propose_for(
         &self,
-        _by: Option<Origin>,
+        by: Option<Origin>,
         command: Command,
     ) -> Result<Answer, ProposeError> {
+        // A real proposal never completes without letting other tasks run.
         tokio::task::yield_now().await;
-        let trouble = self.lock().trouble;
-        match trouble {
-            Trouble::NoLeader => Err(ProposeError::Unavailable("no leader".to_owned())),
-            Trouble::AnswersLost => {
-                self.apply(command);
-                Err(ProposeError::Unknown("the answer was lost".to_owned()))
+        if !self.is_connected() {
+            return Err(ProposeError::Unavailable("cut off".to_owned()));
+        }
+        let lost = self
+            .lock()
+            .loses_answers
+            .then(|| ProposeError::Unknown("the response was lost".to_owned()));
+        let fault = self.lock().faults.pop().or(lost);
+        match fault {
+            Some(error @ ProposeError::Unavailable(_)) => Err(error),
+            Some(error @ ProposeError::Unknown(_)) => {
+                self.apply_for(by, command);
+                Err(error)
             }
-            Trouble::None => Ok(self.apply(command)),
+            None => Ok(self.apply_for(by, command)),
         }
     }
 }
@@ -218,35 +354,71 @@ impl Proposer for FakeCluster {
 #[async_trait]
 impl StateView for FakeCluster {
     fn state(&self) -> Arc<State> {
-        Arc::new(self.lock().state.clone())
+        Arc::clone(&self.lock().visible)
     }
 
     fn changes(&self) -> BoxStream<'static, Change> {
-        BroadcastStream::new(self.changes.subscribe())
-            .filter_map(|change| async { change.ok() })
+        let cluster = self.clone();
+        BroadcastStream::new(self.0.changes.subscribe())
+            .map(move |change| {
+                change.unwrap_or_else(|_| Change {
+                    state: cluster.state(),
+                    touched: Touched::Everything,
+                })
+            })
             .boxed()
     }
 
     async fn reached(&self, position: Position, bound: Duration) -> bool {
-        let mut applied = self.applied.subscribe();
-        let wait = applied.wait_for(|p| *p >= position);
-        tokio::time::timeout(bound, wait).await.is_ok()
+        let mut applied = self.0.applied.subscribe();
+        let reached = applied.wait_for(|applied| *applied >= position);
+        matches!(tokio::time::timeout(bound, reached).await, Ok(Ok(_)))
     }
 
     async fn read_index(&self) -> Result<Position, ProposeError> {
-        let inner = self.lock();
-        match inner.trouble {
-            Trouble::NoLeader => Err(ProposeError::Unavailable("no leader".to_owned())),
-            Trouble::None | Trouble::AnswersLost => Ok(inner.state.meta.position),
+        if !self.is_connected() {
+            return Err(ProposeError::Unavailable("cut off".to_owned()));
         }
+        Ok(self.lock().committed.meta.position)
     }
 
     fn staleness(&self) -> Option<Duration> {
-        self.lock().staleness
+        let inner = self.lock();
+        match inner.contact {
+            LeaderContact::Never => None,
+            LeaderContact::Connected => {
+                let held = inner.backlog.as_ref();
+                Some(held.map_or(Duration::ZERO, |(since, _)| since.elapsed()))
+            }
+            LeaderContact::LostAt(since) => Some(since.elapsed()),
+        }
     }
 
     fn settled(&self) -> Position {
-        self.lock().state.meta.position
+        let inner = self.lock();
+        match inner.others_know {
+            true => inner.visible.meta.position,
+            false => Position(0),
+        }
+    }
+
+    async fn settle(&self, position: Position, bound: Duration) -> bool {
+        let until = Instant::now() + bound;
+        while self.settled() < position && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        self.settled() >= position
+    }
+
+    fn without_leader(&self) -> Duration {
+        match self.lock().contact {
+            LeaderContact::Connected | LeaderContact::Never => Duration::ZERO,
+            LeaderContact::LostAt(since) => since.elapsed(),
+        }
+    }
+
+    fn is_behind(&self) -> bool {
+        self.is_connected() && self.staleness() >= Some(evermint_protocol::progress::STALL)
     }
 
     fn contact_duration(&self) -> Duration {
@@ -254,10 +426,15 @@ impl StateView for FakeCluster {
     }
 
     fn now(&self) -> UnixMs {
-        self.clock.read().wall.max(self.lock().state.meta.clock)
+        let ahead = self.lock().ahead;
+        self.wall() + ahead
+    }
+
+    fn wall(&self) -> UnixMs {
+        self.0.clock.read().wall
     }
 
     fn identity(&self) -> (ReplicaId, SessionId) {
-        self.me
+        (ReplicaId(1), SessionId(77))
     }
 }

@@ -4,8 +4,9 @@
 mod clock;
 mod cluster;
 mod minter;
+mod mints;
 
-pub use clock::TokioClock;
+pub use clock::{START, TokioClock};
 pub use cluster::FakeCluster;
 use evermint_core::secret::DataKeyId;
 pub use minter::{FakeMinter, MISSING, Revoked, Script};

@@ -35,7 +35,7 @@ impl Fixture {
             level: FEATURE_LEVEL,
         }));
         let fixture = Self {
-            ports: cluster.ports_with(Arc::new(WantMaterial)),
+            ports: crate::testing::ports_with(&cluster, Arc::new(WantMaterial)),
             cluster,
         };
 
