@@ -142,7 +142,20 @@ impl Journal {
     /// [`JournalError::Read`] if the guard cannot be written.
     pub fn begin(mut self, session: SessionId) -> Result<Self, JournalError> {
         let guard = JournalGuard::create(&self.dir, session, lock(&self.entries).digest());
-        self.guard = Some(Mutex::new(guard.map_err(unreadable(&self.dir))?));
+        match guard {
+            Ok(guard) => self.guard = Some(Mutex::new(guard)),
+            // The replica must still serve reads. Without a guard, the next start only treats more mints as in doubt.
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+                ) =>
+            {
+                tracing::warn!(%error, "cannot write the guard of the mint journal");
+                JournalGuard::remove(&self.dir).map_err(unreadable(&self.dir))?;
+            }
+            Err(error) => return Err(unreadable(&self.dir)(error)),
+        }
         Ok(self)
     }
 

@@ -44,6 +44,14 @@ impl JournalGuard {
         Ok(guard)
     }
 
+    /// Removes the guard of an earlier session, if there is one.
+    pub(crate) fn remove(dir: &Path) -> io::Result<()> {
+        match fs::remove_file(path(dir)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+
     pub(crate) fn write(&self, digest: u64) -> io::Result<()> {
         let bytes = [&self.session.0.to_be_bytes()[..], &digest.to_be_bytes()].concat();
         self.file.write_all_at(&bytes, 0)
