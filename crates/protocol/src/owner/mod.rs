@@ -62,6 +62,10 @@ pub const BACKOFF_MIN: Duration = Duration::from_millis(200);
 /// Maximum backoff.
 pub const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
+/// Maximum backoff while the cluster accepts no writes. Such an attempt costs little, and tokens that expired
+/// during the outage should return soon after it.
+const UNAVAILABLE_BACKOFF_MAX: Duration = Duration::from_secs(4);
+
 /// Maximum backoff between attempts to commit an issuer's response. If it takes too long, another owner
 /// may retry with the refresh token that is already used up.
 pub const COMMIT_BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -291,7 +295,10 @@ impl Owner {
             (
                 OwnerStage::Requesting(flight),
                 Event::Proposed(Err(ProposeError::Unavailable(_))),
-            ) => self.back_off(mono, flight.ticket, OwnerStage::Waiting),
+            ) => {
+                self.delay_retry(mono, flight.ticket, UNAVAILABLE_BACKOFF_MAX);
+                OwnerStage::Waiting
+            }
             (OwnerStage::Requesting(flight), Event::Proposed(Err(ProposeError::Unknown(_)))) => {
                 self.back_off(mono, flight.ticket, OwnerStage::GrantUnknown(flight))
             }
@@ -517,8 +524,7 @@ impl Owner {
         out.push(Action::Journal(entry));
     }
 
-    /// Delays the next proposal with exponential backoff. The random ticket id adds jitter, so that
-    /// owners that failed together do not retry together.
+    /// Enters `next` after a local failure, and delays the next proposal.
     fn back_off(&mut self, now: MonoMs, ticket: TicketId, next: OwnerStage) -> OwnerStage {
         let longest = match &next {
             OwnerStage::Unsettled(_, end) if matches!(**end, Command::CommitMint(_)) => {
@@ -526,13 +532,19 @@ impl Owner {
             }
             _ => BACKOFF_MAX,
         };
+        self.delay_retry(now, ticket, longest);
+        next
+    }
+
+    /// Delays the next proposal with exponential backoff. The random ticket id adds jitter, so that
+    /// owners that failed together do not retry together.
+    fn delay_retry(&mut self, now: MonoMs, ticket: TicketId, longest: Duration) {
         let full = BACKOFF_MIN
             .saturating_mul(1 << self.failures.min(16))
             .min(longest);
         let spread = u32::try_from(ticket.0 % 1024).unwrap_or(0);
         self.failures = self.failures.saturating_add(1);
         self.retry_at = now + full / 2 + full / 2 * spread / 1024;
-        next
     }
 
     /// Sets the timer for the next time-dependent step.
