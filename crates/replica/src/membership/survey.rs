@@ -218,12 +218,21 @@ pub(crate) fn respond(local: &Local, request: &wire::HistoryRequest) -> wire::Hi
         .map(|envelope| ReplicaId(envelope.from));
     let voters = members::voters(&membership(&local.raft));
 
+    let conflicts = request
+        .committed
+        .is_some_and(|id| log.rules_out(from_wire(id)));
+    if conflicts {
+        tracing::warn!(
+            replica = caller.map(|id| id.0),
+            "another replica has changes that conflict with this one's history; keep its data directory, and see \
+             \"Conflicting histories\" in docs/guides/troubleshooting.md"
+        );
+    }
+
     wire::HistoryResponse {
         committed: log.committed().map(to_wire),
         history: encode(&History::of(&local.views.state())).into(),
-        conflicts: request
-            .committed
-            .is_some_and(|id| log.rules_out(from_wire(id))),
+        conflicts,
         voters: voters.into_iter().map(|id| id.0).collect(),
         caller_address: caller.and_then(|id| local.address(id)).unwrap_or_default(),
     }
