@@ -51,7 +51,23 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
          `evermint cluster recover DATA_DIR --kek-file KEK --data-dir NEW_DIR`",
         status.replica
     );
+    // An impaired replica runs and has its data, so neither a restart nor a recovery helps it.
+    let impaired: Vec<_> = missing
+        .iter()
+        .filter(|replica| replica.voter && !replica.problem.is_empty())
+        .map(|replica| format!("replica {}: {}", replica.id, replica.problem))
+        .collect();
+    let are_all_running = missing
+        .iter()
+        .all(|replica| !replica.problem.is_empty() || replica.health() == v1::Health::Settling);
+    let repair = format!(
+        "fix the impaired replicas, which then recover without a restart ({})",
+        impaired.join("; ")
+    );
+
     match (status.leader, status.tolerated_failures) {
+        (_, None) if are_all_running && !impaired.is_empty() => findings.problem("quorum", "no majority of the voters is healthy, so no token is refreshed", &repair),
+        (_, Some(0)) if voters > 1 && are_all_running && !impaired.is_empty() => findings.problem("quorum", "the loss of one more voter stops all refreshes", &repair),
         (_, None) => findings.problem(
             "quorum",
             format!(
@@ -69,8 +85,8 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
             "quorum",
             "the loss of one more voter stops all refreshes",
             &format!(
-                "{start}; replace a lost replica with a new one, and remove it with `evermint \
-                 cluster remove ID`"
+                "{start}; if a replica has stopped, read its log and keep its data directory; replace a \
+                 lost replica with a new one, and remove it with `evermint cluster remove ID`"
             ),
         ),
         (_, Some(0)) => findings.warning(
@@ -190,6 +206,24 @@ mod tests {
         };
         change(&mut status);
         status
+    }
+
+    #[test]
+    fn full_disks_are_no_reason_to_recover_the_cluster() {
+        let status = status(|status| {
+            status.tolerated_failures = None;
+            for replica in &mut status.replicas {
+                replica.health = v1::Health::Silent as i32;
+                replica.problem = "its disk is full".to_owned();
+            }
+        });
+
+        let mut findings = CheckResults::default();
+        quorum(&status, &mut findings);
+
+        let quorum = serde_json::to_string(&findings.0[0]).unwrap();
+        assert!(quorum.contains("its disk is full"), "{quorum}");
+        assert!(!quorum.contains("cluster recover"), "{quorum}");
     }
 
     #[test]

@@ -99,7 +99,7 @@ pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
     }
     let dir = &settings.data_dir;
     let text = format!(
-        "new cluster of one replica in {}: start it with `evermint serve`",
+        "new cluster of one replica in {}: start it with `evermint serve`, using this directory as its --data-dir",
         dir.display()
     );
     out.show_as(&json!({ "data_dir": dir }), |page| page.line(text))
@@ -156,7 +156,7 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
     let result = json!({ "data_dir": dir, "replica": replica, "stopped": stopped });
     out.show_as(&result, |page| {
         page.line(format!(
-            "new cluster of one replica (replica {replica}) in {}: start it with `evermint serve`",
+            "new cluster of one replica (replica {replica}) in {}: start it with `evermint serve`, using this directory as its --data-dir",
             dir.display()
         ));
         page.line("never start a replica of the old cluster again");

@@ -60,7 +60,7 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
                 true => findings.problem(
                     "disk",
                     told,
-                    "free some space; a full disk stops the replica",
+                    "free some space; with a full disk, a replica only serves the tokens that it already has",
                 ),
                 false => findings.ok("disk", told),
             }
@@ -84,7 +84,7 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
         Err(error) => findings.error(
             "disk",
             &error,
-            "make the data directory writable for this user",
+            "make sure that the disk has free space, and that this user may write to the data directory",
         ),
     }
 }
