@@ -329,7 +329,9 @@ impl World {
     /// Checks that the voters who agree with a replica that was stopped are no majority.
     fn check_is_minority(&self, index: usize) {
         let own = &self.machines[index].evidence;
-        if own.loss.is_some() || own.is_clone || is_corrupt(&own.state) {
+        // A replica can misapply an entry and be stopped while it starts, before its state is visible from outside.
+        let has_misapplied = self.machines[index].host.lock().has_misapplied;
+        if own.loss.is_some() || own.is_clone || has_misapplied || is_corrupt(&own.state) {
             return;
         }
 

@@ -62,6 +62,8 @@ pub struct HostState {
     pub disk_crawls_until: u64,
     /// Whether the replica applies its next entry wrongly, as after a memory error.
     pub misapplies_next_entry: bool,
+    /// Whether that has happened since the process started.
+    pub has_misapplied: bool,
 }
 
 impl Host {
@@ -72,6 +74,7 @@ impl Host {
             disk_hangs_until: 0,
             disk_crawls_until: 0,
             misapplies_next_entry: false,
+            has_misapplied: false,
         };
         Box::leak(Box::new(Self {
             index,
@@ -141,8 +144,12 @@ impl Simulator for Hosts {
 
     fn has_defect(&self, defect: Defect) -> bool {
         if defect == Defect::MisappliesEntry {
-            return running()
-                .is_some_and(|host| std::mem::take(&mut host.lock().misapplies_next_entry));
+            return running().is_some_and(|host| {
+                let mut hardware = host.lock();
+                let misapplies = std::mem::take(&mut hardware.misapplies_next_entry);
+                hardware.has_misapplied |= misapplies;
+                misapplies
+            });
         }
         self.mutant == Some(Mutant::Replica(defect))
     }

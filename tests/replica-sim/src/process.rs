@@ -60,6 +60,8 @@ struct Shared {
 
 impl Process {
     pub fn start(host: &'static Host, deployment: Deployment) -> Self {
+        host.lock().has_misapplied = false;
+
         let runtime = Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
