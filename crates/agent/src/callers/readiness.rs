@@ -56,7 +56,7 @@ impl Readiness {
         let cut_off = self
             .connection
             .problem()
-            .map(|_| "the agent has lost the cluster, and cannot admit new sandboxes; see its log");
+            .map(|_| "the cluster is unavailable, or refuses the agent's credentials; see the log");
         self.why_not_serving().or(cut_off)
     }
 

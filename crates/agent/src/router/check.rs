@@ -68,18 +68,20 @@ pub enum CheckError {
 }
 
 /// Calls the model of the first route of a snapshot. `authorities` are CA certificates in PEM, beside the system's.
+/// If `given_url` is the URL of a call, the check makes that kind of call.
 ///
 /// # Errors
 /// [`CheckError`].
 pub async fn check_route(
     snapshot: &Snapshot,
+    given_url: &str,
     proxies: Proxies,
     authorities: &[u8],
 ) -> Result<CheckAnswer, CheckError> {
     let not_possible = |text: &str| CheckError::NotPossible(text.to_owned());
     let route = snapshot.routes().next();
     let route = route.ok_or_else(|| not_possible("there is no route"))?;
-    let smallest = smallest_call(route);
+    let smallest = smallest_call(route, given_url);
     let (call, body) =
         smallest.ok_or_else(|| not_possible("its model takes no small text call"))?;
     if snapshot
@@ -165,7 +167,7 @@ async fn send(
 }
 
 /// The call and its body; `None` if the route takes none of those that are known here.
-fn smallest_call(route: Route<'_>) -> Option<(RoutableCall, Value)> {
+fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Value)> {
     let model = route.model();
     let messages = json!([{"role": "user", "content": "Say OK."}]);
     let parts = json!({"role": "user", "parts": [{"text": "Say OK."}]});
@@ -196,13 +198,17 @@ fn smallest_call(route: Route<'_>) -> Option<(RoutableCall, Value)> {
         json!({"contents": [parts], "generationConfig": {"maxOutputTokens": OUTPUT_TOKENS}}),
     );
     let embed = (google("embedContent"), json!({"content": parts}));
+
+    let given_path = given_url.split('?').next().unwrap_or_default();
     let calls = if has(model, &UNCHECKED) {
         Vec::new()
+    } else if given_path.ends_with("/responses") {
+        vec![responses]
     } else if is_embedding(model) && is_vertex && has(model, &["gemini-embedding-2"]) {
         vec![embed]
     } else if is_embedding(model) && is_vertex && !has(model, &["maas"]) {
         vec![(google("predict"), json!({"instances": [{"content": "OK"}]}))]
-    } else if is_embedding(model) {
+    } else if is_embedding(model) || given_path.ends_with("/embeddings") {
         vec![
             (RoutableCall::OpenAi("embeddings"), json!({"input": "OK"})),
             embed,

@@ -114,6 +114,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         .map(evermint_process::input::bundle)
         .transpose()?;
     let (name, provider) = (args.name, args.provider);
+    let url = args.url.unwrap_or_default();
     let request = v1::SetRouteRequest {
         workspace: client.workspace.clone(),
         name: name.clone(),
@@ -123,7 +124,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         // Rounded up: 0 would mean no limit at all.
         timeout_secs: args.timeout.map_or(0, |t| t.as_millis().div_ceil(1_000)),
         limit_models: args.limit_models,
-        url: args.url.unwrap_or_default(),
+        url: url.clone(),
         protocol: args.protocol.unwrap_or_default(),
         headers: headers(&args.header)?,
     };
@@ -153,7 +154,7 @@ async fn set(args: InferenceSetArgs, client: &ClientContext) -> Result<()> {
         ));
     } else if !args.no_check {
         let authorities = authorities.unwrap_or_default();
-        return route_check::report(&name, authorities.as_bytes(), client).await;
+        return route_check::report(&name, &url, authorities.as_bytes(), client).await;
     }
     Ok(())
 }

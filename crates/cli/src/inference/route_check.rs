@@ -11,8 +11,13 @@ use evermint_proto::v1;
 use crate::common::context::ClientContext;
 
 /// Calls the model of a route and reports the answer. A failed check is only a warning.
-pub async fn report(name: &str, authorities: &[u8], client: &ClientContext) -> Result<()> {
-    let problem = match Box::pin(check(name, authorities, client)).await {
+pub async fn report(
+    name: &str,
+    url: &str,
+    authorities: &[u8],
+    client: &ClientContext,
+) -> Result<()> {
+    let problem = match Box::pin(check(name, url, authorities, client)).await {
         Ok(answer) if (200..300).contains(&answer.status) => {
             let line = format!("check: {}", said(&answer));
             if client.out.is_for_programs() {
@@ -20,7 +25,7 @@ pub async fn report(name: &str, authorities: &[u8], client: &ClientContext) -> R
             }
             return client.out.say(&line);
         }
-        Ok(answer) => format!("failed: {}; {}", said(&answer), advice(answer.status)),
+        Ok(answer) => format!("failed: {}; {}", said(&answer), advice(answer.status, url)),
         Err(CheckError::Failed(cause)) => {
             format!("failed: {cause}; if only the sandboxes can reach the API, use --no-check")
         }
@@ -34,6 +39,7 @@ pub async fn report(name: &str, authorities: &[u8], client: &ClientContext) -> R
 
 async fn check(
     name: &str,
+    url: &str,
     authorities: &[u8],
     client: &ClientContext,
 ) -> Result<CheckAnswer, CheckError> {
@@ -46,7 +52,7 @@ async fn check(
     let resolved = client.gateways.read(request).await.map_err(not_possible)?;
     let snapshot = Snapshot::of_resolved(resolved);
     note("checking the route by one small call to its model (--no-check skips this)");
-    check_route(&snapshot, proxies::of_environment(), authorities).await
+    check_route(&snapshot, url, proxies::of_environment(), authorities).await
 }
 
 fn said(answer: &CheckAnswer) -> String {
@@ -57,12 +63,13 @@ fn said(answer: &CheckAnswer) -> String {
     }
 }
 
-fn advice(status: u16) -> &'static str {
+fn advice(status: u16, url: &str) -> &'static str {
     match status {
         401 | 403 => {
             "check that the provider's account may use this model; a gateway may also need --header"
         }
         429 | 500.. => "the route may be right: run the command again later",
+        _ if !url.is_empty() => "check the model's name, --url and --protocol",
         _ => {
             "check the model's name, and the provider's region and project (`evermint provider get`)"
         }

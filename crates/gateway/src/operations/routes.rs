@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use evermint_core::bundle::RouteInput;
 use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
-use evermint_core::id::{CredentialKey, Name, Workspace};
+use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::route::NoUpstream;
 use evermint_core::profile::{Auth, Profile};
@@ -40,6 +40,7 @@ impl NewRoute {
     /// The credential that is stored with the route. `None` stands for the provider's first one.
     fn choose_credential(
         &self,
+        state: &State,
         profile: Option<&Profile>,
         provider: &Provider,
     ) -> Result<Option<CredentialKey>, NoUpstream> {
@@ -63,9 +64,27 @@ impl NewRoute {
             .map(|profile| profile.credential_of_calls(&candidates))
             .transpose()?
             .flatten();
-        let chosen = preferred.or(candidates.credentials.first());
-        Ok(chosen
-            .filter(|key| provider.credentials.first() != Some(key))
+        if self.upstream == RouteUpstream::default() {
+            return Ok(preferred
+                .filter(|key| provider.credentials.first() != Some(key))
+                .cloned());
+        }
+
+        // The provider of a gateway often gets further keys, which must not take the place of the token.
+        let is_minted = |key: &&CredentialKey| {
+            let id = CredentialId {
+                provider: provider.id,
+                key: (*key).clone(),
+            };
+            state
+                .credentials
+                .get(&id)
+                .is_some_and(|credential| credential.refresh.is_some())
+        };
+        let minted = candidates.credentials.iter().find(is_minted);
+        Ok(preferred
+            .or(minted)
+            .or(candidates.credentials.first())
             .cloned())
     }
 }
@@ -102,10 +121,11 @@ impl Operations {
             ));
         }
 
-        let (credential, mut problem) = match new.choose_credential(profile, &provider) {
-            Ok(credential) => (credential, None),
-            Err(error) => (None, Some(error.to_string())),
-        };
+        let (credential, mut problem) =
+            match new.choose_credential(&self.state(), profile, &provider) {
+                Ok(credential) => (credential, None),
+                Err(error) => (None, Some(error.to_string())),
+            };
         let key = credential.as_ref().or(provider.credentials.first());
         let resolved = new.upstream.resolve(profile, &provider, &new.model, key);
         if profile.is_some()

@@ -114,6 +114,9 @@ fn message(method: &MethodPolicy, about: About) -> Option<Vec<u8>> {
     if method.path == "/evermint.v1.Webhooks/CreateWebhook" {
         text(number("url").unwrap(), "x");
     }
+    if method.path == "/evermint.v1.Sandboxes/IssueSandboxEnvironment" {
+        text(number("url").unwrap(), "http://agent:7480");
+    }
     // A grant has a user and a refresh token.
     if let Some(grants) = number("grants") {
         text(grants, "\n\u{1}x\u{12}\u{1}x");
@@ -188,7 +191,8 @@ pub(crate) async fn guarded() -> (Harness, Signer) {
 }
 
 /// The errors for known callers that may not use a method.
-const WRONG_CALLER: [&str; 2] = [
+const WRONG_CALLER: [&str; 3] = [
+    "only a shared agent may call this method",
     "sandbox principals may not call this method",
     "this method requires a sandbox principal",
 ];

@@ -1,6 +1,7 @@
 //! The boundary of a sandbox, on a cluster with a login.
 
 mod lifetime;
+mod model_gateway;
 mod shared;
 
 use std::collections::BTreeMap;

@@ -21,11 +21,16 @@ impl Place {
 
     /// Returns the agent and its URL, or what it says instead.
     fn serve(&self, options: &str) -> Result<(Running, String), String> {
+        self.serve_at("127.0.0.1:0", options)
+    }
+
+    fn serve_at(&self, local: &str, options: &str) -> Result<(Running, String), String> {
         let mut command = self.site.command(&[
             "agent",
             "serve",
             "--listen=127.0.0.1:0",
-            "--local-listen=127.0.0.1:0",
+            "--local-listen",
+            local,
             "--log-format=json",
         ]);
         let mut agent = Running(
@@ -47,6 +52,17 @@ impl Place {
             agent,
             format!("http://{}", started["calls"].as_str().unwrap()),
         ))
+    }
+
+    /// Reads a bundle as the admin. `path` is below `/v1/sandboxes`.
+    async fn bundle(&self, path: &str) -> Value {
+        let request = direct().get(format!("{}/v1/sandboxes/{path}", self.site.url));
+        let answer = request
+            .bearer_auth(crate::site::ADMIN_TOKEN)
+            .send()
+            .await
+            .unwrap();
+        serde_json::from_str::<Value>(&answer.text().await.unwrap()).unwrap()["bundle"].take()
     }
 
     fn shared(&self) -> (Running, String) {
@@ -250,6 +266,173 @@ async fn a_sidecar_takes_the_placeholders_of_agent_env() {
         std::fs::read(&program["SSL_CERT_FILE"])
             .unwrap()
             .ends_with(&own)
+    );
+    place.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_that_ends_with_its_sandbox_is_on_record() {
+    let place = Place::start().await;
+    let (_agent, url) = place.shared();
+
+    for (sandbox, end) in [("a", "sandbox delete a"), ("b", "sandbox revoke b")] {
+        let stream = place.call(&place.env(sandbox, &url), "/stream").await;
+        place.done(end);
+        ends(stream, end).await;
+        place
+            .site
+            .until(&["sandbox", "calls", sandbox], |ran| {
+                ran.out.contains("/stream")
+            })
+            .await;
+    }
+    assert!(
+        !place.done("audit -o json").out.contains("read-bundle"),
+        "`agent env` reads no token"
+    );
+    place.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_agent_reports_only_with_a_genuine_key_of_its_workspace() {
+    let place = Place::start().await;
+    place.done("--workspace other sandbox create a");
+    let key_in = async |workspace: &str| {
+        place
+            .bundle(&format!("a/bundle?workspace={workspace}"))
+            .await["report_key"]
+            .as_str()
+            .unwrap()
+            .to_owned()
+    };
+    let own = key_in("default").await;
+    let keys = [own.replace("/a/", "/b/"), own, key_in("other").await];
+    let reports = keys.map(|key| serde_json::json!({"report_key": key}));
+
+    for (name, kind, expected) in [
+        ("agents", "--agent", r#""refused":[0,2]"#),
+        ("reader", "--provider=a", "agent-refused"),
+    ] {
+        let client = place.site.json(&["client", "create", name, kind]);
+        let request = direct()
+            .post(format!("{}/v1/agents:checkIn", place.site.url))
+            .header("evermint-agent-id", client["client_id"].as_str().unwrap())
+            .header(
+                "evermint-agent-proof",
+                client["client_secret"].as_str().unwrap(),
+            )
+            .header("content-type", "application/json")
+            .body(serde_json::json!({"reports": reports}).to_string());
+        let answer = request.send().await.unwrap().text().await.unwrap();
+        assert!(
+            answer.replace([' ', '\n'], "").contains(expected),
+            "{answer}"
+        );
+    }
+    place.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_outlives_a_retired_secret_only_if_the_agent_has_a_newer_one() {
+    let place = Place::start().await;
+    let (_agent, url) = place.shared();
+    let program = place.env("a", &url);
+    let mut stream = place.call(&program, "/stream").await;
+    stream.chunk().await.unwrap();
+
+    // The second rotation retires the first secret. The agent has reconnected when it knows the new key.
+    place.done("client rotate agents --out second");
+    std::fs::rename(
+        place.site.path().join("second"),
+        place.site.path().join("agents"),
+    )
+    .unwrap();
+    place.done("client rotate agents --out third");
+    place.done("provider update a --credential CRM_KEY=the-next-key");
+    place.until_answer(&program, "the-next-key").await;
+    let is_open = tokio::time::timeout(std::time::Duration::from_millis(100), stream.chunk())
+        .await
+        .is_err();
+    assert!(is_open);
+
+    place.done("client rotate agents --grace 0 --out fourth");
+    ends(stream, "the agent has no valid secret").await;
+    place.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_reaches_only_hosts_that_both_it_and_the_agent_allow() {
+    let place = Place::start().await;
+    let login = place.client("agents", "--agent");
+    let (_agent, url) = place
+        .serve(&format!(
+            "--all-sandboxes --allow-local 127.0.0.1/32 --allow-host packages.invalid {login}"
+        ))
+        .unwrap();
+    let api = place.api.trim_start_matches("http://");
+
+    for (name, options, target, status) in [
+        ("free", "--ttl 1h", api, 200),
+        ("listed", &format!("--allow-host {api}"), api, 200),
+        ("port", "--allow-host 127.0.0.1:1", api, 403),
+        ("closed", "--allow-host none", api, 403),
+        ("wider", "--allow-host 127.0.0.2", "127.0.0.2:1", 403),
+        ("bound", "--allow-host none --provider a", api, 200),
+    ] {
+        place.done(&format!("sandbox create {name} {options}"));
+        let answer = through(&place.env(name, &url))
+            .get(format!("http://{target}"))
+            .send()
+            .await;
+        assert_eq!(answer.unwrap().status(), status, "{name}");
+    }
+    place
+        .until_answer(&place.env("bound", &url), "key-of-a")
+        .await;
+
+    let empty = direct()
+        .post(format!("{}/v1/sandboxes", place.site.url))
+        .bearer_auth(crate::site::ADMIN_TOKEN)
+        .header("content-type", "application/json")
+        .body(r#"{"name": "empty", "allowed_hosts": []}"#);
+    assert_eq!(empty.send().await.unwrap().status(), 400);
+
+    // These are the fields from which earlier agents take a token.
+    let credential = &place.bundle("bound/bundle").await["credentials"][0];
+    assert!(
+        credential["token"].is_null()
+            && credential["restricted_token"].is_null()
+            && credential["unavailable"].is_object()
+    );
+    place.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn prometheus_scrapes_a_shared_agent_by_host_name() {
+    let place = Place::start().await;
+    let local = evermint_ports::free_address();
+    let _agent = place
+        .serve_at(
+            &local.to_string(),
+            &format!(
+                "--all-sandboxes --metrics {}",
+                place.client("agents", "--agent")
+            ),
+        )
+        .unwrap();
+
+    let answer = direct()
+        .get(format!("http://{local}/metrics"))
+        .header("host", "agent-1:7481")
+        .send()
+        .await;
+    assert!(
+        answer
+            .unwrap()
+            .text()
+            .await
+            .unwrap()
+            .contains("evermint_agent_sandboxes 0")
     );
     place.site.stop().await;
 }

@@ -164,6 +164,17 @@ fn object(
             continue;
         };
         let place = format!("{prefix}{}", field.name());
+
+        // Protobuf cannot tell an empty list from a missing one, so the strictest-looking request would have no limit.
+        if field.full_name() == "evermint.v1.CreateSandboxRequest.allowed_hosts"
+            && json.as_array().is_some_and(Vec::is_empty)
+        {
+            fields.problem(
+                &place,
+                r#"is empty; use ["none"] to allow no host, or omit it to allow all"#,
+            );
+        }
+
         let rivals: Vec<_> = match field.containing_oneof() {
             Some(oneof) => oneof.fields().collect(),
             None => vec![field.clone()],

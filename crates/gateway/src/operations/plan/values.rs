@@ -163,6 +163,44 @@ impl Planner<'_> {
         Ok(changed)
     }
 
+    /// Warns if new static values change what the provider's routes send.
+    fn warn_about_routes(&self, stored: &Provider, planned: &mut Planned, values: &StaticValues) {
+        let warnings = &mut planned.changes.warnings;
+        for route in self
+            .state
+            .routes
+            .values()
+            .filter(|route| route.provider == stored.id)
+        {
+            let name = &route.name;
+            if route.credential.is_none()
+                && let Some((new, old)) = values.keys().next().zip(stored.credentials.first())
+                && new < old
+            {
+                warnings.push(format!(
+                    "route {name} uses the provider's first credential, which becomes {new}; to keep {old}, \
+                     set the route again with --credential-key {old}"
+                ));
+            }
+
+            for key in route
+                .upstream
+                .headers
+                .values()
+                .flat_map(|header| &header.credential)
+            {
+                if values
+                    .get(key)
+                    .is_some_and(|value| value.text().contains(char::is_control))
+                {
+                    warnings.push(format!(
+                        "route {name} cannot send {key} in a header: it has a control character"
+                    ));
+                }
+            }
+        }
+    }
+
     /// Adds the commands that change the settings and the static values of a stored provider.
     pub(super) fn update_values(
         &self,
@@ -171,6 +209,8 @@ impl Planner<'_> {
         values: StaticValues,
         removals: &Removals<'_>,
     ) -> Result<(), Error> {
+        self.warn_about_routes(stored, planned, &values);
+
         let deleted = self.change.delete_credentials.iter();
         let mut credentials: BTreeMap<_, _> = deleted
             .filter_map(|key| Some((key.parse().ok()?, None)))

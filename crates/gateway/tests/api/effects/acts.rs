@@ -523,7 +523,8 @@ pub(super) fn import(now: &Now, user: &str) -> Vec<u8> {
         connector: "app".to_owned(),
         grants: vec![v1::ImportedGrant {
             user: user.to_owned(),
-            refresh_token: format!("live-grant-{}-{user}", now.workspace()),
+            // The token of a user who has disconnected is not imported again.
+            refresh_token: format!("live-grant-{}-{user}", now.state.meta.position),
             ..Default::default()
         }],
     };

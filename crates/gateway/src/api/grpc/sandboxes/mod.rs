@@ -6,8 +6,7 @@ pub(crate) mod tokens;
 
 use std::time::Duration;
 
-use evermint_core::hosts::ALLOWED_HOSTS_MAX;
-use evermint_core::hosts::AgentUrl;
+use evermint_core::hosts::{ALLOWED_HOSTS_MAX, AgentUrl, NO_HOST};
 use evermint_core::provider::{Sandbox, limit};
 use evermint_core::state::State;
 use evermint_proto::v1;
@@ -43,6 +42,9 @@ impl Sandboxes for Services {
             fields.problem("ttl_ms", "must be between one second and 365 days");
         }
         let allowed_hosts = fields.list("allowed_hosts", &request.allowed_hosts, ALLOWED_HOSTS_MAX);
+        if allowed_hosts.len() > 1 && request.allowed_hosts.iter().any(|host| host == NO_HOST) {
+            fields.problem("allowed_hosts", "cannot combine none with other hosts");
+        }
         let user = fields.optional("user", &request.user);
         let (workspace, name, user) = fields.finish(|| Some((workspace?, name?, user?)))?;
         let new = NewSandbox {
