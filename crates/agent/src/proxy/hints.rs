@@ -36,6 +36,12 @@ pub(crate) struct Hints {
 
 impl Hints {
     pub(crate) fn record_blocked(&self, endpoint: &ProxyTarget, cause: BlockedBy) {
+        // Listing a loopback address with --allow-host would not be enough.
+        let cause = match cause {
+            BlockedBy::AgentHosts if endpoint.is_loopback() => BlockedBy::LocalAddress,
+            other => other,
+        };
+
         let endpoint = endpoint.to_string();
         let host = endpoint
             .strip_suffix(":443")

@@ -158,7 +158,6 @@ impl AgentRunArgs {
                 run(&self.command, &variables, &removed, signals).await
             }
         };
-        let status = status.map_err(explained)?;
         report_blocked_hosts(&agent);
 
         // Programs that the command started may still be running.
@@ -168,7 +167,7 @@ impl AgentRunArgs {
             );
         }
         finish(exported).await;
-        Ok(code(status))
+        status.map(code).map_err(explained)
     }
 }
 

@@ -15,6 +15,12 @@ const { URL } = require("url");
 const DISPATCHER = Symbol.for("undici.globalDispatcher.1");
 const INSTALLED = Symbol.for("evermint.proxy");
 
+// Because the agent sets NODE_USE_ENV_PROXY, every process of Node 22 would warn that this feature is experimental.
+for (const listener of process.listeners("warning").filter(({ name }) => name === "onWarning")) {
+  process.off("warning", listener);
+  process.on("warning", (warning) => warning.code === "UNDICI-EHPA" || listener(warning));
+}
+
 /** Returns the URL of the proxy for a host, or null for a direct connection. */
 function proxyFor(host) {
   const proxy = process.env.https_proxy || process.env.HTTPS_PROXY || "";

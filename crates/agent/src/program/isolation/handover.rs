@@ -37,7 +37,7 @@ pub(super) struct Instructions {
     pub(super) variables: BTreeMap<String, String>,
     /// Files, and the symbolic links to mount over them.
     pub(super) redirects: Vec<(PathBuf, PathBuf)>,
-    /// Files to create in a temporary home.
+    /// Files to create in the command's home, unless they exist.
     pub(super) home_files: Vec<(PathBuf, String)>,
     /// The command line of the process that connects to published ports; empty if there are none.
     pub(super) connector: Vec<String>,

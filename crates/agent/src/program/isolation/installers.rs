@@ -43,7 +43,7 @@ pub(super) const CONDA_ROOTS: [&str; 4] = ["anaconda3", "mambaforge", "miniconda
 
 #[rustfmt::skip]
 pub(super) const INSTALLERS: &[Installer] = &[
-    // Python: pip --user, pipx, uv, Poetry, PDM, Hatch, Rye, pyenv and virtual environments
+    // Python: pip --user, pipx, uv, Poetry, Pipenv, PDM, Hatch, Rye, pyenv and virtual environments
     home(".local", "PYTHONUSERBASE", &["lib"]),
     home(".local/share/pipx", "PIPX_HOME", &["shared", "venvs"]).prefixes(&["venvs/*"]).secrets(&["venvs/*/pipx_metadata.json"]),
     home(".local/pipx", "", &["shared", "venvs"]).prefixes(&["venvs/*"]).secrets(&["venvs/*/pipx_metadata.json"]),
@@ -55,6 +55,8 @@ pub(super) const INSTALLERS: &[Installer] = &[
     home(".rye", "RYE_HOME", &["py", "self", "shims", "tools"]).secrets(&["config.toml", "credentials"]),
     home(".pyenv", "PYENV_ROOT", &["bin", "completions", "libexec", "plugins", "pyenv.d", "shims", "version", "versions"])
         .prefixes(&["versions/*", "versions/*/envs/*"]),
+    home(".cache/pypoetry/virtualenvs", "POETRY_VIRTUALENVS_PATH", &["*"]).prefixes(&["*"]),
+    home(".local/share/virtualenvs", "", &["*"]).prefixes(&["*"]),
     marked("pyvenv.cfg", &["bin", "etc/jupyter", "include", "lib", "lib64", "pyvenv.cfg", "share"]).secrets(&["bin/postactivate"]),
 
     // conda, mamba and pixi

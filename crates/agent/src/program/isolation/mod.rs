@@ -120,7 +120,8 @@ impl Isolation {
         };
 
         let program = sandbox.program;
-        let standby = Standby::start(&guard, program, scratch.path(), entry).map_err(failed)?;
+        let standby =
+            Standby::start(&guard, program, scratch.path(), entry, warn).map_err(failed)?;
         let connector = Arc::new(Mutex::new(sandbox.start(&files.dir).await.map_err(failed)?));
 
         let mut listeners = listeners.into_iter();

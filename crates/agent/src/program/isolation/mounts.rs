@@ -69,6 +69,7 @@ impl Mounts {
             all: BTreeMap::from([
                 ("/dev".into(), Mount::Dev),
                 ("/proc".into(), Mount::Proc),
+                ("/run".into(), Mount::Tmpfs),
                 ("/tmp".into(), Mount::Tmpfs),
                 ("/var/tmp".into(), Mount::Tmpfs),
             ]),
@@ -151,17 +152,19 @@ impl Mounts {
         }
         let path = resolve(path);
 
-        // Any checkout may have been the project of an earlier command, so its links are trusted only within it.
-        let leaves_checkout = |link: &Path| {
-            let checkout = link.parent().and_then(|dir| self.checkout_of(dir));
-            checkout.is_some_and(|checkout| !path.real.starts_with(checkout))
-        };
         let is_unsafe = self.can_change(&path)
             || self.is_too_broad(&path.real)
             || self.credentials_in(&path.real).next().is_some()
-            || (!self.shows(&path.real)
-                && path.links.iter().any(|(link, _)| leaves_checkout(link)));
+            || (!self.shows(&path.real) && self.link_out_of_checkout(&path).is_some());
         (!is_unsafe).then_some(path)
+    }
+
+    /// Any checkout may have been the project of an earlier command, so its links are trusted only within it.
+    pub(super) fn link_out_of_checkout<'a>(&self, path: &'a Resolved) -> Option<&'a PathBuf> {
+        path.links.iter().map(|(link, _)| link).find(|link| {
+            let checkout = link.parent().and_then(|dir| self.checkout_of(dir));
+            checkout.is_some_and(|checkout| !path.real.starts_with(checkout))
+        })
     }
 
     /// The top of the git checkout that contains `dir`. A home directory does not count as one.

@@ -1,6 +1,6 @@
 //! Decides which files and variables an isolated command gets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -56,7 +56,7 @@ impl Plan {
             scratch: scratch.to_owned(),
         };
         project.mount_repository(&git, &mut mounts, warn);
-        project.warn_of_credentials(&mounts, warn);
+        project.warn_of_exposure(&mounts, warn);
 
         let mut instructions = Instructions {
             variables: environment(options, agent, files)?,
@@ -67,32 +67,25 @@ impl Plan {
         browser::trust_agent(files, &mut mounts)?;
 
         let settings = git_settings(&git, &project, warn);
-        let preferences = git::user::preferences(&settings, &mut mounts);
-        let system = git::user::system_with_https(&agent.git_hosts()) + &preferences;
-        let system = files.write("gitconfig", system.as_bytes())?;
-        instructions
-            .variables
-            .entry("GIT_CONFIG_SYSTEM".to_owned())
-            .or_insert(system);
-        if project.kept_home.is_none() && !mounts.shows(&mounts.home) && !preferences.is_empty() {
-            // `git config --global` and git libraries look only here. In a kept home, the copy would become stale.
+        configure_git(
+            &settings,
+            &project,
+            agent,
+            files,
+            &mut mounts,
+            &mut instructions,
+        )?;
+        if !mounts.shows(&mounts.home)
+            && let Some(state) = claude_code_state(&instructions.variables, program)
+        {
             instructions
                 .home_files
-                .push((mounts.home.join(".gitconfig"), preferences));
+                .push((mounts.home.join(".claude.json"), state));
         }
 
-        // Tools fail if they cannot open their settings, so those appear empty.
-        let empty = PathBuf::from(files.write("empty", b"")?);
-        for secret in tool_secrets.iter().flat_map(|path| path.canonicalize()) {
-            if !project
-                .chosen_paths()
-                .any(|chosen| secret.starts_with(chosen))
-            {
-                mounts.hide(&secret, &empty);
-            }
-        }
+        hide_tool_secrets(&tool_secrets, &project, files, &mut mounts)?;
         hide_own_files(options, agent, &project, &mut mounts)?;
-        mounts.hide(scratch, &empty);
+        mounts.hide(scratch, Path::new(UNREADABLE));
 
         let guard = Guard::new(&project, &git, &settings, &mut mounts, warn).map_err(failed)?;
         instructions.redirects = guard.redirects();
@@ -149,6 +142,75 @@ fn git_settings(git: &Git, project: &Project, warn: Warn) -> Vec<ActiveSetting> 
         }
         Vec::new()
     })
+}
+
+fn configure_git(
+    settings: &[ActiveSetting],
+    project: &Project,
+    agent: &Agent,
+    files: &PublicFiles,
+    mounts: &mut Mounts,
+    instructions: &mut Instructions,
+) -> Result<(), Error> {
+    let preferences = git::user::preferences(settings, mounts);
+    let system = git::user::system_with_https(&agent.git_hosts()) + &preferences;
+    let system = files.write("gitconfig", system.as_bytes())?;
+    instructions
+        .variables
+        .entry("GIT_CONFIG_SYSTEM".to_owned())
+        .or_insert(system);
+
+    // `git config --global` and git libraries look only in the home. In a kept home, the copy would become stale.
+    if project.kept_home.is_none() && !mounts.shows(&mounts.home) && !preferences.is_empty() {
+        instructions
+            .home_files
+            .push((mounts.home.join(".gitconfig"), preferences));
+    }
+    Ok(())
+}
+
+/// The first `~/.claude.json`, if Claude Code is installed and gets an API key.
+///
+/// In an empty home, Claude Code exits unless it can reach Anthropic's own hosts, and then advises against using the key.
+fn claude_code_state(variables: &BTreeMap<String, String>, program: &str) -> Option<String> {
+    if !Path::new(program).ends_with("claude") {
+        tools::find("claude", variables.get("PATH")?).next()?;
+    }
+
+    // It recognizes a key by its last 20 characters.
+    let key = variables.get("ANTHROPIC_API_KEY")?;
+    let approved = key.get(key.len().saturating_sub(20)..)?;
+    let state = serde_json::json!({
+        "hasCompletedOnboarding": true,
+        "customApiKeyResponses": { "approved": [approved], "rejected": [] },
+    });
+    Some(state.to_string())
+}
+
+/// Tools fail if they cannot open or parse their settings, so those appear empty.
+fn hide_tool_secrets(
+    secrets: &BTreeSet<PathBuf>,
+    project: &Project,
+    files: &PublicFiles,
+    mounts: &mut Mounts,
+) -> Result<(), Error> {
+    let empty_text = files.write("empty", b"")?;
+    let empty_json = files.write("empty.json", b"{}")?;
+
+    for secret in secrets.iter().flat_map(|path| path.canonicalize()) {
+        if !project
+            .chosen_paths()
+            .any(|chosen| secret.starts_with(chosen))
+        {
+            let is_json = secret.ends_with("conda-meta/state")
+                || secret.extension().is_some_and(|end| end == "json");
+            mounts.hide(
+                &secret,
+                Path::new(if is_json { &empty_json } else { &empty_text }),
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Hides Evermint's keys, credentials and data, and the homes of other projects.

@@ -102,7 +102,21 @@ impl Project {
 
     fn check_working_dir(&self, mounts: &Mounts) -> Result<(), Error> {
         let dir = &self.working_dir;
-        if mounts.is_too_broad(dir) && !self.read.contains(dir) && !self.write.contains(dir) {
+        if self.read.contains(dir) || self.write.contains(dir) {
+            return Ok(());
+        }
+
+        // An earlier command may have replaced a subdirectory with a link, which the user's shell then followed.
+        if let Some(entered) = home::path_variable("PWD").map(|path| resolve(&path))
+            && entered.real == *dir
+            && let Some(link) = mounts.link_out_of_checkout(&entered)
+        {
+            return Err(failed(format!(
+                "{link:?} is a link out of its checkout, so the command would get {dir:?}; confirm with --write ."
+            )));
+        }
+
+        if mounts.is_too_broad(dir) {
             return Err(failed(format!(
                 "it would have access to all of {}, including any credentials and sockets there; \
                  start it in the directory of a project, or confirm with --write .",
@@ -127,7 +141,20 @@ impl Project {
         Ok(())
     }
 
-    pub(super) fn warn_of_credentials(&self, mounts: &Mounts, warn: Warn) {
+    pub(super) fn warn_of_exposure(&self, mounts: &Mounts, warn: Warn) {
+        for dir in self
+            .write
+            .iter()
+            .chain(&self.kept_home)
+            .filter(|dir| mounts.home.starts_with(dir))
+        {
+            warn(&format!(
+                "the command can change your files and programs in {}, and so escape isolation; \
+                 --keep-home gives it a separate home",
+                dir.display()
+            ));
+        }
+
         let exposed = self
             .chosen_paths()
             .flat_map(|path| mounts.credentials_in(path));

@@ -1,6 +1,7 @@
 //! Makes the user's installed tools available, read-only and without the secrets beside them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf, absolute};
 
@@ -23,7 +24,7 @@ const BASE_DIRECTORIES: [(&str, &str); 3] = [
 ];
 
 /// The programs with this name, in the order of `search_path`.
-fn find(name: &str, search_path: &str) -> impl Iterator<Item = PathBuf> {
+pub(super) fn find(name: &str, search_path: &str) -> impl Iterator<Item = PathBuf> {
     let dirs = if name.contains('/') { "." } else { search_path };
     dirs.split(':')
         .flat_map(move |dir| absolute(Path::new(dir).join(name)))
@@ -91,9 +92,24 @@ pub(super) fn mount(
     for name in [command, "node", "python3"] {
         if let Some(program) = find(name, search_path).next() {
             tools.add_program(&program);
+
+            if !tools.mounts.can_change(&resolve(&program))
+                && let Some(interpreter) = interpreter_of(&program)
+            {
+                tools.add_program(&interpreter);
+            }
         }
     }
     tools.secrets
+}
+
+/// The program in a script's `#!` line.
+fn interpreter_of(script: &Path) -> Option<PathBuf> {
+    // The kernel reads no more than this.
+    let mut start = [0; 256];
+    let length = std::fs::File::open(script).ok()?.read(&mut start).ok()?;
+    let line = String::from_utf8_lossy(start[..length].strip_prefix(b"#!")?);
+    line.split_whitespace().next().map(PathBuf::from)
 }
 
 fn moved_by_xdg(default: &str) -> Option<PathBuf> {

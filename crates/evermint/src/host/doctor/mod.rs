@@ -12,7 +12,7 @@ use evermint_cli::doctor::view::{CheckLevel, CheckResults};
 use evermint_cli::doctor::{cluster, credentials, workspaces};
 use evermint_process::proxies;
 use evermint_server::serve;
-use evermint_server::settings::Settings;
+use evermint_server::settings::{KEK_VARIABLE, Settings};
 
 pub const EXAMPLES: &str = "\
 It checks the credentials of all workspaces if your role allows that; with --workspace, those of one. With the
@@ -61,13 +61,18 @@ pub(crate) async fn examine(
     let mut findings = CheckResults::default();
     let mut proxies = proxies::of_environment();
     let mut overrides = Vec::new();
+
+    // A server runs no isolated commands.
+    if !settings.as_ref().is_ok_and(has_key) {
+        check_isolation(&mut findings);
+    }
+
     match settings {
         Ok(settings) if is_default(&settings) => {
             findings.ok(
                 "configuration",
                 "no settings of a replica are given, so its host is not checked",
             );
-            check_isolation(&mut findings);
         }
         Ok(settings) => {
             host::check(&settings, &mut findings).await;
@@ -84,6 +89,12 @@ pub(crate) async fn examine(
         credentials::check(workspaces, &proxies, &overrides, client, &mut findings).await;
     }
     findings
+}
+
+fn has_key(settings: &Settings) -> bool {
+    settings.kek_file.is_some()
+        || !settings.kek_command.is_empty()
+        || std::env::var_os(KEK_VARIABLE).is_some()
 }
 
 /// Only `agent run --isolate` needs this, so a failure is a warning.

@@ -19,8 +19,12 @@ use crate::program::isolation::paths::{Entry, read_regular, resolve};
 
 pub(super) const CONFIG_FILES: [&str; 2] = ["config", "config.worktree"];
 
-/// Where the command sees its copies.
-const COPIES: &str = "/run/isolation/git";
+/// The mount point of the copies in a git directory. Links to it are relative, so that a copy of the whole repository gets its
+/// own configuration. The empty directory stays, because removing it would detach the mounts of other runs.
+const COPIES: &str = "evermint-config";
+
+/// Where the sandbox's first process finds those links.
+const LINKS: &str = "/run/isolation/git";
 
 #[derive(Deserialize, Serialize)]
 pub(super) struct Configs {
@@ -64,21 +68,42 @@ impl Configs {
         let Some(content) = self.accepted.get(original) else {
             return Ok(());
         };
-        let dir = self.git.scratch.join("copies");
-        fs::create_dir_all(&dir)?;
+        if original.to_str().is_none() {
+            // The instructions for the sandbox are JSON, so this file stays read-only.
+            return Ok(());
+        }
 
-        let name = format!("config-{}", self.copies.len());
-        let link_name = format!("{name}.link");
-        fs::write(dir.join(&name), content)?;
-        symlink(Path::new(COPIES).join(&name), dir.join(&link_name))?;
+        let mount_point = original.with_file_name(COPIES);
+        if mount_point.is_symlink() || fs::create_dir_all(&mount_point).is_err() {
+            return Ok(());
+        }
+
+        // Both files of a git directory share one mount.
+        let sibling = self
+            .copies
+            .iter()
+            .position(|copy| copy.original.parent() == original.parent());
+        let dir = self
+            .git
+            .scratch
+            .join(format!("copies-{}", sibling.unwrap_or(self.copies.len())));
+        let name = original.file_name().unwrap_or_default();
+        fs::create_dir_all(&dir)?;
+        fs::write(dir.join(name), content)?;
+
+        let links = self.git.scratch.join("links");
+        let link_name = self.copies.len().to_string();
+        fs::create_dir_all(&links)?;
+        symlink(Path::new(COPIES).join(name), links.join(&link_name))?;
 
         self.copies.push(PrivateCopy {
             original: original.to_owned(),
             content_at_start: content.clone(),
             copy: dir.join(name),
-            link: Path::new(COPIES).join(link_name),
+            link: Path::new(LINKS).join(link_name),
         });
-        mounts.insert(COPIES, Mount::Write(dir));
+        mounts.insert(mount_point, Mount::Write(dir));
+        mounts.insert(LINKS, Mount::Read(links));
         Ok(())
     }
 
@@ -186,6 +211,7 @@ impl Configs {
         path: &Path,
         scope: &Scope,
     ) -> io::Result<(Vec<u8>, Option<String>)> {
+        replace_copied_link(entry, path)?;
         let content = entry.read()?;
         if content == accepted {
             return Ok((content, None));
@@ -208,6 +234,17 @@ impl Configs {
         }
         Ok((safe, Some(format!("changes to {}", list(&dropped)))))
     }
+}
+
+/// If the command has copied a repository, the copy has the link too. This turns it back into an ordinary file.
+fn replace_copied_link(entry: &Entry, path: &Path) -> io::Result<()> {
+    let target = Path::new(COPIES).join(path.file_name().unwrap_or_default());
+    if path.read_link().is_ok_and(|found| found == target) {
+        let content = Entry::at(&path.with_file_name(target))?.read()?;
+        entry.remove()?;
+        entry.create(&content)?;
+    }
+    Ok(())
 }
 
 /// Splits the changed keys of the file at `path` into harmless ones and others.

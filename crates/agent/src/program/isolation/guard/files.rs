@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +12,7 @@ use super::Scope;
 use crate::program::isolation::git::ActiveSetting;
 use crate::program::isolation::git::user::expand_home;
 use crate::program::isolation::mounts::{Mount, Mounts};
-use crate::program::isolation::paths::{FileId, entries, file_id, resolve};
+use crate::program::isolation::paths::{FileId, entries, file_id, read_regular, resolve};
 
 /// Names that are read-only if they exist. A missing one cannot be created, unless it lists entries: then the command may
 /// create the directory, but not those entries.
@@ -186,4 +188,32 @@ impl ProtectedFiles {
             }
         }
     }
+}
+
+/// Husky regenerates `.husky/_` during every `npm install`, and fails if it cannot. So the command gets a disposable copy.
+pub(super) fn copy_husky_scripts(
+    root: &Path,
+    scratch: &Path,
+    mounts: &mut Mounts,
+) -> io::Result<()> {
+    let generated = root.join(".husky/_");
+    let is_protected = mounts.shows_writable(root) && !mounts.shows_writable(&generated);
+    if !is_protected
+        || !resolve(&generated).links.is_empty()
+        || fs::create_dir_all(&generated).is_err()
+    {
+        return Ok(());
+    }
+
+    let copies = scratch.join("husky");
+    fs::create_dir(&copies)?;
+    for entry in entries(&generated) {
+        if let Ok(script) = read_regular(&entry.path()) {
+            let copy = copies.join(entry.file_name());
+            fs::write(&copy, script)?;
+            fs::set_permissions(copy, fs::Permissions::from_mode(0o755))?;
+        }
+    }
+    mounts.insert(generated, Mount::Write(copies));
+    Ok(())
 }

@@ -89,7 +89,11 @@ impl Guard {
             usize::MAX
         };
         guard.protect_tree(&project.root, depth, mounts, warn)?;
-        for dir in &project.write {
+        let real_home = project
+            .kept_home
+            .as_ref()
+            .filter(|dir| **dir == mounts.home);
+        for dir in project.write.iter().chain(real_home) {
             if dir.is_dir()
                 && !dir.starts_with(&project.root)
                 && !guard.scope.is_lifted(&dir.join(".git"))
@@ -104,6 +108,7 @@ impl Guard {
         guard
             .files
             .protect_named_by_git(settings, &project.root, &guard.scope, mounts);
+        files::copy_husky_scripts(&project.root, &git.scratch, mounts)?;
         Ok(guard)
     }
 

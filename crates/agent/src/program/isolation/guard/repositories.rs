@@ -205,6 +205,7 @@ impl Repositories {
 
         for dir in self.known.keys() {
             check_pending_rebase(dir, scope);
+            self.warn_of_lost_worktrees(dir, scope);
 
             for (worktree, _) in worktrees(dir) {
                 if let Ok(lock) = Entry::at(&worktree.join("locked"))
@@ -218,6 +219,22 @@ impl Repositories {
                         scope.display(&worktree)
                     ));
                 }
+            }
+        }
+    }
+
+    fn warn_of_lost_worktrees(&self, repository: &Path, scope: &mut Scope) {
+        for dir in entries(&repository.join("worktrees")).map(|entry| entry.path()) {
+            if !self.known.contains_key(&dir)
+                && let Some(checkout) = git::linked_checkout(&dir)
+                && !checkout.exists()
+                && !scope.is_writable(&checkout)
+            {
+                let shown = scope.display(&checkout);
+                scope.warn(format!(
+                    "the worktree {shown} existed only inside the sandbox; its commits are kept, \
+                     and `git worktree prune` frees its branch"
+                ));
             }
         }
     }
@@ -254,13 +271,19 @@ impl Repositories {
             .iter()
             .flat_map(|tree| scan::search(&tree.root, tree.depth, scope.started));
 
-        for found in found.collect::<Vec<_>>() {
+        // A review may replace a link, so those come last.
+        let mut found: Vec<_> = found.collect();
+        found.sort_by_key(|found| matches!(found, Found::NewLink(_)));
+
+        for found in found {
             match found {
                 Found::GitDirectory(dir) => self.review(&dir, scope),
                 Found::NewPointer(path) => self.review_pointer(&path, scope),
                 // git writes through links, for example from `COMMIT_EDITMSG` to the user's shell profile.
                 Found::NewLink(path) => {
-                    if !is_inert(&path) && !path.parent().is_some_and(|dir| self.is_read_only(dir))
+                    if path.is_symlink()
+                        && !is_inert(&path)
+                        && !path.parent().is_some_and(|dir| self.is_read_only(dir))
                     {
                         scope.quarantine(&path);
                     }

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use super::files::is_listed;
-use crate::program::isolation::git::is_git_directory;
+use crate::program::isolation::git::{common_directory, directory_of, is_git_directory};
 use crate::program::isolation::paths::{ChangeTime, change_time, entries, make_accessible};
 
 /// Bounds on the survey, which delays the start of the command.
@@ -49,8 +49,7 @@ pub(super) fn survey(root: &Path, depth_max: usize) -> Survey {
             continue;
         }
 
-        let is_subproject =
-            (1..=SUBPROJECT_DEPTH_MAX).contains(&depth) && !is_generated(&dir, depth);
+        let is_subproject = (1..=SUBPROJECT_DEPTH_MAX).contains(&depth);
         for entry in entries(&dir) {
             if entries_left == 0 || directories_left == 0 {
                 complete_depth = depth;
@@ -59,7 +58,11 @@ pub(super) fn survey(root: &Path, depth_max: usize) -> Survey {
             entries_left -= 1;
 
             let name = entry.file_name();
-            if is_subproject && survey.protected.len() < SUBPROJECT_FILES_MAX && is_listed(&name) {
+            if is_subproject
+                && survey.protected.len() < SUBPROJECT_FILES_MAX
+                && is_listed(&name)
+                && !is_generated(&dir, depth)
+            {
                 survey.protected.push(entry.path());
             }
             if name != ".git" && entry.file_type().is_ok_and(|kind| kind.is_dir()) {
@@ -75,9 +78,11 @@ pub(super) fn survey(root: &Path, depth_max: usize) -> Survey {
 
 /// Whether tools are likely to delete the directory, which a mount point in it would prevent.
 fn is_generated(dir: &Path, depth: usize) -> bool {
-    dir.iter().rev().take(depth).any(|name| {
-        let name = name.to_string_lossy();
-        name.starts_with('.')
+    dir.ancestors().take(depth).any(|dir| {
+        let is_worktree = directory_of(dir).is_some_and(|found| common_directory(&found) != found);
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        is_worktree
+            || name.starts_with('.')
             || ["build", "deps", "dist", "node_modules", "target", "vendor"].contains(&&*name)
     })
 }

@@ -1,7 +1,7 @@
 //! Runs the guard's final check even if the agent is killed.
 //!
 //! The command shares the agent's process group, so it could kill the agent to skip the check. A shell in another process
-//! group waits for the agent, and starts this program again if the agent disappears without a word.
+//! group waits for the agent, and starts this program again if the agent exits before it has finished the check.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use rustix::process::Pid;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::Guard;
 use crate::program::isolation::Warn;
@@ -24,6 +24,9 @@ const SCRIPT: &str =
 /// How long the kernel may take to kill the processes that remain in the sandbox.
 const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// After this time, the init process is killed: the command may have stopped it from exiting with its parent.
+const TEARDOWN_GRACE: Duration = Duration::from_millis(200);
+
 pub(crate) struct Standby {
     shell: Child,
     init: String,
@@ -36,10 +39,16 @@ impl Standby {
         program: Pid,
         dir: &Path,
         entry: &[&str],
+        warn: Warn,
     ) -> io::Result<Self> {
         let init = process_status(&program.as_raw_nonzero().to_string(), "PPid:")
             .ok_or(io::ErrorKind::NotFound)?;
-        fs::write(dir.join(STATE), serde_json::to_vec(&(guard, &init))?)?;
+        match serde_json::to_vec(&(guard, &init)) {
+            Ok(state) => fs::write(dir.join(STATE), state)?,
+            Err(error) => warn(&format!(
+                "the project will not be checked if the agent is killed: {error}"
+            )),
+        }
 
         let shell = Command::new("/bin/sh")
             .args(["-c", SCRIPT])
@@ -82,10 +91,16 @@ pub fn clean_up(dir: &Path, warn: Warn) -> io::Result<()> {
 
 /// bubblewrap exits before the command's background processes do. The init process of a PID namespace exits last.
 fn wait_for_teardown(init: &str) {
-    let deadline = Instant::now() + TEARDOWN_TIMEOUT;
+    let began = Instant::now();
     while process_status(init, "State:").is_some_and(|state| state != "Z")
-        && Instant::now() < deadline
+        && began.elapsed() < TEARDOWN_TIMEOUT
     {
+        if began.elapsed() > TEARDOWN_GRACE
+            && let Some(pid) = init.parse().ok().and_then(Pid::from_raw)
+        {
+            // It may have exited in the meantime.
+            let _ = kill_process(pid, Signal::KILL);
+        }
         std::thread::sleep(Duration::from_millis(1));
     }
 }
