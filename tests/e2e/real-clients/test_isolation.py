@@ -10,13 +10,12 @@ import tempfile
 
 import pytest
 from cluster import GATEWAYS
+from laptop import NOBODY
 from mocks.world import world
-from sandbox import HERE, NO_TELEMETRY, NO_TELEMETRY_FILES
-from test_agents import AGENTS, CLAUDE
+from sandbox import NO_TELEMETRY, NO_TELEMETRY_FILES, PROMPT
+from test_agents import AGENTS, CLAUDE, CODEX, GPT, configure_codex
 from test_tools import CLIENTS
 
-NOBODY = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"]
-ROOT = HERE.parents[2]
 BOTH = pytest.mark.parametrize("options", [[], ["--isolate"]], ids=["plain", "isolated"])
 
 
@@ -45,6 +44,18 @@ def test_a_coding_agent_finishes_a_tool_call(sandbox, api, model, command):
     sandbox.attach(api, model)
     quiet = [*(f"--env={name}" for name in NO_TELEMETRY), *(f"--read=../{name}" for name in NO_TELEMETRY_FILES)]
     assert world.receipt in as_nobody(sandbox, ["agent", "run", "--isolate", "--provider", api, *quiet, "--", *command])
+
+
+def test_opencode_and_codex_use_a_route_with_a_kept_home(sandbox):
+    options = ["--isolate", "--keep-home", *(f"--env={name}" for name in NO_TELEMETRY)]
+    sandbox.attach("google", CLAUDE)
+    assert world.receipt in sandbox.run("opencode", "run", "--model", f"anthropic/{CLAUDE}", PROMPT, options=options)
+
+    sandbox.attach("azure", GPT)
+    configure_codex(sandbox, f"--model {GPT}")
+    assert world.receipt in as_nobody(
+        sandbox, ["agent", "run", "--provider=azure", *options, "--read=../.codex/config.toml", "--", *CODEX, PROMPT]
+    )
 
 
 def test_an_isolated_program_has_none_of_the_operators_files_variables_or_services(sandbox, site):

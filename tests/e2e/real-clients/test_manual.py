@@ -1,16 +1,10 @@
-"""The shell blocks of Getting started and the README, as they stand, by a user other than root."""
+"""The shell blocks of Getting started and the README, as they stand, run by a user other than root with an empty home."""
 
 import re
-import shutil
-import subprocess
-import tempfile
-from pathlib import Path
 
 import pytest
-from cluster import EVERMINT, wait_for
-from mocks.world import world
+from laptop import ROOT, new_laptop
 from sandbox import HERE, PROVIDERS
-from test_isolation import NOBODY, ROOT
 
 GUIDE = (ROOT / "docs/getting-started.md").read_text()
 # What the mock says to a prompt without tools.
@@ -26,52 +20,31 @@ def blocks(page):
 
 
 @pytest.fixture
-def terminal(site):
-    """Starts the replica of the guide in a new home directory. Returns a function that runs a block beside it."""
-    world.reset()
-    home = Path(tempfile.mkdtemp())
-    for name, copy in [("service-account.json", "sa.json"), ("ca.pem", "ca.pem"), ("server.key", "app.pem")]:
-        shutil.copy(site / name, home / copy)
-    (home / "hello").mkdir()
-    (home / "hello/agent.py").write_text(re.search(r"(?s)```python\n(.*?)```", GUIDE)[1])
-    subprocess.run(["chown", "-R", "65534", home], check=True)
-    # Apart from the path, these only let the programs trust the mocks, which are on loopback.
-    variables = {
-        "HOME": str(home),
-        "PATH": f"{Path(EVERMINT).parent}:{HERE}/venv/bin:/usr/bin:/bin",
-        "SSL_CERT_FILE": f"{home}/ca.pem",
-        "EVERMINT_ISSUERS_ALLOW_LOOPBACK": "true",
-    }
-    shell, how = [*NOBODY, "bash", "-ec"], {"cwd": home / "hello", "env": variables, "text": True}
-
-    def run(script, check=True):
-        done = subprocess.run(
-            [*shell, f"exec 2>&1\n{script}"], **how, input="", capture_output=True, timeout=200, check=False
-        )
-        print(script, done.stdout)
-        assert done.returncode == 0 or not check
-        return done.returncode == 0 and done.stdout
-
-    with subprocess.Popen([*shell, blocks(GUIDE)[0][0]], **how, start_new_session=True) as replica:
-        try:
-            wait_for("the replica serves", lambda: run("evermint health", check=False))
-            yield run
-        finally:
-            subprocess.run(["kill", "-KILL", "--", f"-{replica.pid}"], check=False)
-    shutil.rmtree(home)
+def laptop(site):
+    with new_laptop(site) as laptop:
+        laptop.write("hello/agent.py", re.search(r"(?s)```python\n(.*?)```", GUIDE)[1])
+        laptop.directory = laptop.home / "hello"
+        laptop.variables["PATH"] = f"{HERE}/venv/bin:{laptop.variables['PATH']}"
+        yield laptop
 
 
-def test_getting_started_prints_what_it_shows(terminal):
-    printed = [(" ".join(terminal(script).split()), shown) for script, shown in blocks(GUIDE)[1:]]
+def test_getting_started_prints_what_it_shows(laptop):
+    printed = [(" ".join(laptop.run(script).split()), shown) for script, shown in blocks(GUIDE)]
     for output, shown in printed:
         assert re.search(".*".join(re.escape(" ".join(part.split())) for part in shown.split("…")), output)
-    assert printed[-2][0].endswith(f"for this command {ANSWER}")
+    assert any(output.endswith(f"for this command {ANSWER}") for output, _ in printed)
 
 
-def test_the_readme(terminal):
-    terminal(blocks(GUIDE)[1][0])
-    terminal("evermint provider create my-github " + PROVIDERS["github"].replace("server.key", "../app.pem"))
-    terminal(f"evermint connector create {CONNECTOR}")
-    example, *others = (terminal(script) for script, _ in blocks((ROOT / "README.md").read_text()))
-    assert example.split("created for this command")[1].strip() == ANSWER
-    assert "/connect/" in others[-1]
+def test_the_readme(laptop):
+    example, *others = (script for script, _ in blocks((ROOT / "README.md").read_text()))
+    up, _, _, run = example.splitlines()
+    assert "--isolate" in run
+    assert laptop.run(example).split("created for this command")[1].strip() == ANSWER
+
+    laptop.kill_replica()
+    assert "`evermint up`" in laptop.attempt(run).stderr
+    assert laptop.run(f"{up}\n{run}").strip().endswith(ANSWER)
+
+    laptop.run("evermint provider create my-github " + PROVIDERS["github"].replace("server.key", "../app.pem"))
+    laptop.run(f"evermint connector create {CONNECTOR}")
+    assert "/connect/" in [laptop.run(script) for script in others][-1]

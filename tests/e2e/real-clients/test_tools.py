@@ -29,6 +29,16 @@ def test_git_clones_and_pushes(sandbox):
     assert not (sandbox.home / ".git-credentials").exists(), "the user's helper stores no placeholder"
 
 
+def test_a_gitlab_path_with_an_escaped_slash_works_beside_path_rules(sandbox):
+    sandbox.evermint(f"provider create lab --type gitlab --credential GITLAB_TOKEN={world.issue('gitlab')}")
+    denied = "GET /api/v4/projects/acme%2Fsecret/**"
+    sandbox.cluster.run("--workspace", sandbox.workspace, "sandbox", "attach", "agent-1", "lab", "--deny", denied)
+
+    call = 'curl -s -H "PRIVATE-TOKEN: $GITLAB_TOKEN" https://gitlab.com/api/v4/projects/{}/merge_requests'
+    assert sandbox.run("sh", "-c", call.format("acme%2Fapi")) == "gitlab"
+    assert "rule-refused" in sandbox.run("sh", "-c", call.format("acme%2fsecret"))
+
+
 def test_gh_calls_the_api(sandbox):
     sandbox.attach("github")
     sandbox.survives("sh", "-c", "gh api repos/acme/app --silent && gh api repos/acme/app")

@@ -40,4 +40,4 @@ async def turn(model, body, tools):
     await world.interrupt()
     if name == "exec":
         return Turn(SCRIPTS[wants_mcp], name)
-    return Turn(tool=name, arguments=dict.fromkeys(tools[name].get("required", []), "cat receipt"))
+    return Turn(tool=name, arguments=dict.fromkeys(tools[name].get("required", []), world.command))

@@ -31,7 +31,8 @@ async def github_token(request):
     for name, level in permissions.items():
         if name not in INSTALLED["permissions"] or LEVELS.index(level) > LEVELS.index(INSTALLED["permissions"][name]):
             return JSONResponse({"message": "The permissions requested are not granted to this installation."}, 422)
-    token = world.issue("github")
+    token = world.issue("github", f"ghs_{secrets.token_hex(18)}")
+    world.owners[token] = "globex" if "/installations/8/" in request.url.path else "acme"
     world.reach[token] = {"repositories": repositories, "permissions": permissions}
     answer = {"permissions": {**permissions, "metadata": "read"}, "repository_selection": "all"}
     if asked.get("repositories"):
@@ -50,7 +51,8 @@ def github_allows(request, repository, level):
     """GitHub answers 404 for a repository that the token does not have, and 403 for a missing permission."""
     world.accept_header("github", request)
     reach = world.reach.get(world.used[-1][1], INSTALLED)
-    if repository not in reach["repositories"]:
+    is_own = request.path_params.get("owner", "acme") == world.owners.get(world.used[-1][1], "acme")
+    if not is_own or repository not in reach["repositories"]:
         raise HTTPException(404, "Repository not found.")
     if reach["permissions"].get("contents") not in LEVELS[LEVELS.index(level) :]:
         raise HTTPException(403)

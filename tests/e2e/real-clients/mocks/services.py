@@ -84,18 +84,27 @@ async def owner(request):
     return Response(world.tokens[request.headers["authorization"].split()[1]])
 
 
+async def installed_repositories(request):
+    """docs.github.com/rest/apps/installations#list-repositories-accessible-to-the-app-installation"""
+    world.accept_header("github", request)
+    account = {"login": world.owners[world.used[-1][1]].title()}
+    return JSONResponse({"total_count": 1, "repositories": [{"name": "app", "owner": account}]})
+
+
 HOSTS = {
     "api.github.com": [
         *narrowing.GITHUB,
         Route("/repos/acme/app", repository),
         Route("/graphql", graphql, methods=["POST"]),
+        Route("/installation/repositories", installed_repositories),
         Route("/user", owner),
     ],
     "github.com": [
         Route("/acme/app.git/info/lfs/objects/batch", lfs_batch, methods=["POST"]),
         Route("/object", receipt),
-        Route("/acme/{repository}.git/{rest:path}", git, methods=["GET", "POST"]),
+        Route("/{owner}/{repository}.git/{rest:path}", git, methods=["GET", "POST"]),
     ],
+    "gitlab.com": [Route("/api/v4/projects/acme/api/merge_requests", owner)],
     "raw.githubusercontent.com": [Route("/acme/app/main/receipt", receipt)],
     "mcp.example.com": [Mount("/", mcp)],
 }

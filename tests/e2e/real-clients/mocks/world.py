@@ -16,10 +16,12 @@ class World:
         self.used = []  # API and token of each accepted request
         self.aws_secrets = {}
         self.reach = {}  # what each token of a narrowing issuer was issued for
+        self.owners = {}  # the GitHub account of each installation token
         self.grant = None  # the grant at id.example.com
         self.models = set()
         self.receipt = f"receipt-{secrets.token_hex(8)}"  # only a tool knows it
         self.repositories = None  # the directory of the git server
+        self.command = "cat receipt"  # what the model asks a shell tool to run
         self.fault = None
 
     def issue(self, api, token=None):

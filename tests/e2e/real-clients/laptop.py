@@ -1,0 +1,84 @@
+"""A user other than root, with a home directory and an installed `evermint`."""
+
+import contextlib
+import json
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import tempfile
+from pathlib import Path
+
+from cluster import EVERMINT
+from mocks.world import world
+from replicas import METADATA_OVERRIDES
+from sandbox import HERE
+
+NOBODY = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"]
+ROOT = HERE.parents[2]
+IDENTITY = "git config --global user.name Developer; git config --global user.email developer@example.com"
+
+
+class Laptop:
+    def __init__(self, site, home):
+        self.home, self.directory = home, home
+        # Apart from the paths, these only make the programs trust the mocks, which are on loopback.
+        self.variables = {
+            "HOME": str(home),
+            "PATH": f"{home}/.cargo/bin:/usr/bin:/bin",
+            "LANG": "C.UTF-8",
+            "SSL_CERT_FILE": f"{home}/ca.pem",
+            "EVERMINT_ISSUERS_ALLOW_LOOPBACK": "true",
+            **METADATA_OVERRIDES,
+        }
+        os.chown(home, 65534, 65534)
+        for name, copy in [("service-account.json", "sa.json"), ("ca.pem", "ca.pem"), ("server.key", "app.pem")]:
+            self.write(copy, (site / name).read_text())
+        self.run("mkdir -p .cargo/bin")
+        shutil.copy(EVERMINT, home / ".cargo/bin/evermint")
+
+    def write(self, name, text):
+        path = self.home / name
+        subprocess.run([*NOBODY, "mkdir", "-p", path.parent], check=True)
+        path.write_text(text)
+        os.chown(path, 65534, 65534)
+
+    def shell(self, script):
+        """The arguments of `subprocess.run` for a script that stops at its first error."""
+        return {"args": [*NOBODY, "bash", "-ec", script], "cwd": self.directory, "env": self.variables, "text": True}
+
+    def attempt(self, script):
+        done = subprocess.run(
+            **self.shell(script), input="", capture_output=True, timeout=300, check=False, start_new_session=True
+        )
+        print(f"$ {script}\n{done.stdout}{done.stderr}")
+        return done
+
+    def run(self, script):
+        """Returns both outputs of a script that has to succeed."""
+        done = self.attempt(f"exec 2>&1\n{script}")
+        assert done.returncode == 0
+        return done.stdout
+
+    def start_working(self):
+        self.run(f"evermint up; evermint sandbox create work; {IDENTITY}; git config --global init.defaultBranch main")
+
+    def kill_replica(self):
+        os.kill(json.loads((self.home / ".evermint/process.json").read_text())["pid"], signal.SIGKILL)
+
+
+def isolated(script, options=""):
+    return f"evermint agent run --isolate --sandbox work {options} -- bash -ec {shlex.quote(script)}"
+
+
+@contextlib.contextmanager
+def new_laptop(site, home=None):
+    world.reset()
+    with tempfile.TemporaryDirectory() as empty:
+        laptop = Laptop(site, home or Path(empty))
+        try:
+            yield laptop
+        finally:
+            laptop.directory = laptop.home
+            laptop.run("evermint down")
