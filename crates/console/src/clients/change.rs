@@ -27,10 +27,10 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         form.fields.extend([
             Field::lines("add_credentials", "May read")
                 .value(client.credentials.join("\n"))
-                .hint("PROVIDER or PROVIDER/KEY in each line."),
+                .hint("One PROVIDER or PROVIDER/KEY per line."),
             Field::lines("labels", "May read providers with these labels")
                 .value(pairs_text(&client.labels))
-                .hint("NAME=VALUE in each line.")
+                .hint("One NAME=VALUE per line.")
                 .rare(client.labels.is_empty()),
         ]);
     }
@@ -38,12 +38,12 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     form.fields.extend([
         Field::lines("add_networks", "Networks")
             .value(client.networks.join("\n"))
-            .hint("One in each line. Without any, it may log in from everywhere."),
+            .hint("One per line. Leave empty to allow any network."),
         Field::text("min_lifetime_ms", "Minimum token lifetime")
             .value(duration_text(min_lifetime))
             .hint("A token with less time left is replaced before the client gets it."),
         Field::text("lifetime_ms", "Valid from now for")
-            .hint("Such as 90d, or 0 for no end. Empty keeps its expiry."),
+            .hint("Such as 90d, or 0 to never expire. Leave empty to keep the current expiry."),
     ]);
     Ok(form)
 }
@@ -84,7 +84,9 @@ pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Replace the secret of client {name}?");
     let (form, _) = about::<v1::RotateClientSecretRequest>(&visit, title, "Replace secret").await?;
     let keep = Field::text("keep_old_ms", "The old secret stays valid for").value("1h");
-    let keep = keep.required(true).hint("Write 0 if it has leaked.");
+    let keep = keep
+        .required(true)
+        .hint("Enter 0 if the old secret has leaked.");
     Ok(form.field(keep).destructive())
 }
 
@@ -102,7 +104,7 @@ pub(super) async fn rotate(visit: Visit, typed: Typed) -> Result<Done, Rejected>
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Delete client {name}?");
     let (form, _) = about::<v1::DeleteClientRequest>(&visit, title, "Delete client").await?;
-    let about = "It can read no more tokens. Those that it has stay valid until they expire.";
+    let about = "The client can no longer read tokens. Tokens that it has already read stay valid until they expire.";
     Ok(form.about(about).destructive())
 }
 

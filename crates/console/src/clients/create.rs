@@ -18,33 +18,45 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let mut form = match visit.param("connector") {
         "" => new("New client", "/clients".to_owned())
             .anywhere(&visit)
-            .about("A client reads live tokens over HTTP. It gets a secret, unless you choose another login.")
-            .field(names_field("credentials", "May read", provider_names(&visit, |p| p.is_plain())))
+            .about(
+                "A client reads live tokens over HTTP. It gets a secret, unless you choose \
+                 another way to authenticate.",
+            )
+            .field(names_field(
+                "credentials",
+                "May read",
+                provider_names(&visit, |p| p.is_plain()),
+            ))
             .field(
                 Field::lines("labels", "May read providers with these labels")
-                    .hint("NAME=VALUE in each line.")
+                    .hint("One NAME=VALUE per line.")
                     .rare(true),
             )
-            .field(Field::check("agent", "The login of a shared agent instead").rare(true)),
+            .field(
+                Field::check("agent", "Create credentials for a shared agent instead").rare(true),
+            ),
         name => new(
             &format!("New client for connector {name}"),
             visit.link("/connector", &[("connector", name)]),
         )
-        .about("Your app makes links, manages connections and reads the tokens of its users with this client."),
+        .about(
+            "Your app uses this client to create login links, manage connections and read its \
+             users' tokens.",
+        ),
     };
     form.fields.extend([
         Field::text("networks", "Networks")
-            .hint("Such as 10.0.0.0/8. Without any, it may log in from everywhere."),
+            .hint("Such as 10.0.0.0/8. Leave empty to allow any network."),
         Field::text("lifetime_ms", "Valid for")
             .hint("Such as 90d. Without it, the client does not expire."),
         Field::text("min_lifetime_ms", "Minimum token lifetime")
             .hint("A token with less time left is replaced before the client gets it.")
             .rare(true),
         Field::lines("public_key", "Public key")
-            .hint("In PEM, for a login with private_key_jwt.")
+            .hint("In PEM format, to authenticate with private_key_jwt.")
             .rare(true),
         Field::text("certificate", "Name in a client certificate")
-            .hint("For a login with mTLS, such as uri:spiffe://example.org/ci.")
+            .hint("To authenticate with mTLS, such as uri:spiffe://example.org/ci.")
             .rare(true),
     ]);
     form.fields.extend(identity::fields());

@@ -53,14 +53,19 @@ fn app_fields(connector: &v1::Connector, return_to: &str) -> [Field; 4] {
             .hint("Users see this name on the pages of a login."),
         Field::lines(return_to, "Return addresses")
             .value(connector.return_to.join("\n"))
-            .hint("The pages of your app at which a login may end, one in each line."),
+            .hint("The pages of your app to which users may return after a login, one per line."),
         Field::text("connect_url", "Connect page")
             .value(connector.connect_url.as_str())
-            .hint("The page of your app where a user connects. Agents get it when a login is needed.")
+            .hint(
+                "The page of your app where a user connects. Agents get it when a login is needed.",
+            )
             .rare(connector.connect_url.is_empty()),
         Field::text("keep_alive_ms", "Keep-alive")
             .value(duration_text(keep_alive))
-            .hint("An idle connection is minted this often, such as 5d. Empty for the default of the service.")
+            .hint(
+                "How often an unused connection is refreshed, such as 5d. Leave empty for the \
+                 service's default.",
+            )
             .rare(true),
     ]
 }
@@ -90,9 +95,9 @@ pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let app = app_fields(&v1::Connector::default(), "return_to");
     form.fields.extend(app);
     let issuer = Field::text("config.authorization_issuer", "Issuer");
-    let issuer = issuer.hint("The only accepted iss of a redirect (RFC 9207).");
+    let issuer = issuer.hint("The expected iss parameter in the issuer's redirect (RFC 9207).");
     let variable = Field::text("credential_key", "Variable");
-    let variable = variable.hint("The name of a user's token in sandboxes.");
+    let variable = variable.hint("The environment variable for a user's token in sandboxes.");
     Ok(form.field(issuer.rare(true)).field(variable.rare(true)))
 }
 
@@ -133,7 +138,8 @@ pub(super) async fn ask_save(visit: Visit) -> Result<Form, Status> {
         .filter(|m| m.secret && m.name != REFRESH_TOKEN)
     {
         let field = Field::secret(&m.name, format!("New {}", m.name));
-        let field = field.hint("It applies to all users at once. Empty keeps the stored one.");
+        let field =
+            field.hint("A new value applies to all users. Leave empty to keep the current one.");
         let is_stored = connector.secret_material.contains(&m.name);
         form.fields.push(field.rare(!is_stored));
     }
@@ -174,7 +180,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         ..Default::default()
     };
     let note = if visit.call(request).await?.pending {
-        "The change could not be tested yet. It is pending, and applies when a user's connection has minted with it."
+        "The change could not be tested yet. It is pending, and takes effect once it has worked for a user's connection."
     } else {
         "Saved."
     };

@@ -13,7 +13,7 @@ use crate::visit::Visit;
 
 fn user(visit: &Visit) -> Field {
     let field = Field::text("user", "User").value(visit.param("user"));
-    let hint = "The id that your app has for the user, such as an email address.";
+    let hint = "Your app's id for the user, such as u-1042. Avoid email addresses, because ids are stored unencrypted.";
     field.required(true).hint(hint)
 }
 
@@ -32,16 +32,24 @@ pub(super) async fn ask_link(visit: Visit) -> Result<Form, Status> {
                 .rare(!open.required),
         );
     }
-    let scopes = Field::text("scopes", "More scopes").hint("Besides those of the connector.");
+    let scopes = Field::text("scopes", "More scopes")
+        .hint("Requested in addition to the connector's scopes.");
     let form = form.field(scopes.rare(true)).field(Field::check(
         "show_page",
         "Always begin with a page that names the app and the scopes",
     ));
     let form = match connector.return_to.is_empty() {
-        true => form.about("The connector has no return address. After the login, the user gets a confirmation to send to you."),
+        true => form.about(
+            "The connector has no return address. After the login, the user gets a confirmation \
+             code to send to you.",
+        ),
         false => form
             .about("After the login, your app confirms that the browser belongs to this user.")
-            .field(name_field("return_to", "Return address", connector.return_to)),
+            .field(name_field(
+                "return_to",
+                "Return address",
+                connector.return_to,
+            )),
     };
     let ttl = Field::text("ttl_ms", "Valid for").placeholder("10m");
     Ok(form.field(ttl.hint("At most 1h.")))
@@ -76,9 +84,12 @@ pub(super) async fn ask_confirm(visit: Visit) -> Result<Form, Status> {
     let (form, _) = about::<v1::ConfirmLinkRequest>(&visit, title, "Connect").await?;
     let confirmation = Field::secret("confirmation", "Confirmation").required(true);
     Ok(form
-        .about("Confirm only a text that this user has sent you. Otherwise, the account of somebody else gets this user's id.")
+        .about(
+            "Only enter a code that this user has sent you. Otherwise, somebody else's account \
+             could be connected under this user's id.",
+        )
         .field(user(&visit))
-        .field(confirmation.hint("The text on the last page of the login.")))
+        .field(confirmation.hint("The code that the user saw on the last page of the login.")))
 }
 
 pub(super) async fn confirm(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
@@ -90,7 +101,7 @@ pub(super) async fn confirm(visit: Visit, typed: Typed) -> Result<Done, Rejected
         confirmation: typed.text("secret.confirmation"),
     };
     let note = match visit.call(request).await?.pending {
-        true => "The issuer has not answered yet. This page follows.".to_owned(),
+        true => "The issuer has not responded yet. This page updates automatically.".to_owned(),
         false => format!("Connected {user}."),
     };
     Ok(Done::Page(show::page(&visit, name), note))

@@ -91,7 +91,9 @@ pub(super) async fn rotate(visit: Visit, _: Typed) -> Result<Done, Rejected> {
     let note = match visit.call(request).await?.outcome() {
         Outcome::Minted => "Minted a new token.",
         Outcome::Failed => "The mint failed.",
-        Outcome::Due | Outcome::Unspecified => "The mint has not ended yet. This page follows.",
+        Outcome::Due | Outcome::Unspecified => {
+            "The mint is still running. This page updates automatically."
+        }
     };
     Ok(Done::Page(page(&visit, "/connection"), note.to_owned()))
 }

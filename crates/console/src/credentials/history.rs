@@ -117,7 +117,7 @@ async fn explain(
     );
     if needs_help || !refresh.remedy.is_empty() {
         page.problems
-            .push(format!("You can do: {}", explanation.remedy()));
+            .push(format!("Next step: {}", explanation.remedy()));
     }
     page.fields = explanation.fields(times);
     page.fields.push(("strategy", refresh.strategy.clone()));

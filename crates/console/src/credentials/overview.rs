@@ -95,7 +95,7 @@ fn headline(cluster: &v1::GetClusterStatusResponse) -> Cell {
             "No majority: tokens are served, but not renewed.",
             Tone::Bad,
         ),
-        (Some(id), Some(_)) if voters == 1 => format!("Replica {id} works alone.").into(),
+        (Some(_), Some(_)) if voters == 1 => "Single replica: no failover.".into(),
         (Some(id), Some(0)) => {
             let text = format!("Replica {id} leads. No other voter may fail.");
             Cell::new(text, Tone::Warn)

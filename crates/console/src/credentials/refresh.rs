@@ -62,7 +62,8 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             "refresh_before_ms",
             "Refresh before expiry",
             status.refresh_before_ms,
-            "How long before its expiry a token is replaced. By default, it follows from the lifetime.",
+            "How long before its expiry a token is replaced. By default, this depends on the \
+             token's lifetime.",
         ))
         .field(time(
             "not_before_ms",
@@ -74,13 +75,16 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             "max_lifetime_ms",
             "Maximum token lifetime",
             status.max_lifetime_ms,
-            "Applies if the issuer grants more.",
+            "Applies if the issuer grants a longer lifetime.",
         ))
         .field(
             Field::text("scopes", "Scopes")
                 .value(status.scopes.join(" "))
                 .required(has_scopes)
-                .hint("Requested in each mint, separated by spaces. Scopes that a login did not grant need a new login."),
+                .hint(
+                    "Requested in each mint, separated by spaces. Scopes that a login did not \
+                     grant need a new login.",
+                ),
         );
     let strategy = status.strategy.parse::<evermint_core::strategy::Strategy>();
     if strategy.is_ok_and(|strategy| strategy.consumes_material()) {
@@ -90,9 +94,16 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         let grace = Some(replay.grace_ms).filter(|ms| *ms > 0);
         form = form
             .field(
-                Field::choice("replay", "A refresh token that was used before", &options)
-                    .value(chosen.unwrap_or(&POLICIES[0]).1)
-                    .hint("The issuer's rule. A wrong one can end the grant after a lost answer."),
+                Field::choice(
+                    "replay",
+                    "How the issuer treats a used refresh token",
+                    &options,
+                )
+                .value(chosen.unwrap_or(&POLICIES[0]).1)
+                .hint(
+                    "Check the issuer's documentation. With the wrong choice, a retry can make \
+                     the issuer revoke the grant.",
+                ),
             )
             .field(Field::text("replay.grace_ms", "Grace period").value(duration_text(grace)));
     }

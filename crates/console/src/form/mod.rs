@@ -213,8 +213,8 @@ pub(crate) async fn show_secret(visit: Visit) -> Response {
         let frame = visit.frame(new.title.clone());
         return html(&SecretPage { frame, new });
     }
-    let mut page = Sheet::new(visit.frame("The secret is gone"));
-    let text = "A new secret is shown only once. If you have not saved it, make another one.";
+    let mut page = Sheet::new(visit.frame("The secret cannot be shown again"));
+    let text = "A new secret is shown only once. If you have not saved it, create another one.";
     page.notices.push(Cell::new(text, Tone::Warn));
     (StatusCode::GONE, html(&page)).into_response()
 }

@@ -8,11 +8,11 @@ use crate::html::field::Field;
 pub(crate) fn fields() -> [Field; 3] {
     [
         Field::text("identity.issuer", "Issuer of identity tokens").hint(
-            "For a login with the token of Kubernetes or a CI system, without a stored secret.",
+            "To authenticate with a token from Kubernetes or a CI system, without a stored secret.",
         ),
         Field::text("identity.audience", "Audience of identity tokens"),
         Field::lines("identity.claims", "Claims of identity tokens")
-            .hint("NAME=VALUE in each line. A * at the end matches any rest."),
+            .hint("One NAME=VALUE per line. A trailing * matches any suffix."),
     ]
     .map(|field| field.rare(true))
 }

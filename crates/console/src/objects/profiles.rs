@@ -191,7 +191,7 @@ pub(crate) fn material(profile: &Profile, spec: &RefreshSpec, is_login: bool) ->
     let scopes = scopes.hint("Separated by spaces.").required(is_required);
     fields.push(scopes.rare(!is_login && !is_required));
     if spec.revoke_url.is_empty() && spec.token_url == TokenUrl::FromOperator {
-        let hint = "With it, a deletion also revokes the grant at the issuer (RFC 7009).";
+        let hint = "Allows Evermint to revoke the grant at the issuer (RFC 7009).";
         let endpoint = Field::text("revoke_url", "Revocation endpoint");
         fields.push(endpoint.hint(hint).rare(true));
     }

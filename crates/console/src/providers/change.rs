@@ -29,7 +29,10 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let back = show::page(&visit, &provider.name);
     let mut form = Form::new::<v1::UpdateProviderRequest>(&visit, title, "Save", back)
         .of(&provider.id)
-        .about("An empty secret stays as it is. Settings and labels need the role editor.");
+        .about(
+            "Leave a secret empty to keep its value. Changing settings or labels requires the \
+             editor role.",
+        );
     for credential in provider.credentials.iter().filter(|c| !c.refreshed) {
         let label = format!("New value of {}", credential.key);
         form.fields.push(Field::secret(&credential.key, label));
@@ -63,12 +66,12 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         let identity = Field::new(Kind::Choice(choices), "config.identity", "Identity");
         form.fields.push(
             identity
-                .hint("Replaces the stored key, once it has minted.")
+                .hint("Replaces the stored key once the issuer has accepted the new one.")
                 .rare(true),
         );
     }
     let labels = Field::lines("labels", "Labels").value(pairs_text(&provider.labels));
-    let labels = labels.hint("NAME=VALUE in each line. Clients can select providers by them.");
+    let labels = labels.hint("One NAME=VALUE per line. Clients can select providers by label.");
     let name = Field::text("new_name", "New name")
         .hint("It keeps its grant, its sandboxes and its clients.");
     Ok(form
@@ -97,7 +100,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         .as_ref()
         .map_or(name, |provider| &provider.name);
     let note = match saved.known_refresh_token {
-        true => "Saved. The credential knew this refresh token, so its grant stays.",
+        true => "Saved. This refresh token is not new, so the current grant was kept.",
         false => "Saved.",
     };
     let note = with_warnings(note, &saved.warnings);
@@ -130,7 +133,9 @@ pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     visit.call(request).await?;
     let note = match typed.is_on("revoke") {
         true => {
-            format!("Deleted provider {name}. The audit trail shows the end of its revocation.")
+            format!(
+                "Deleted provider {name}. The audit trail will show the result of its revocation."
+            )
         }
         false => format!("Deleted provider {name}."),
     };

@@ -18,6 +18,17 @@ use crate::visit::{Refusal, Visit};
 /// The field for material that the profile does not declare. It may contain secrets.
 const MORE: &str = "secret.more-material";
 
+const ABOUT_HOST_IDENTITY: &str = "The replicas use the identity of their VM or pod, so no key is stored. \
+    Their `issuers.host_identity` setting has to list this workspace.";
+
+const ABOUT_CLUSTER_IDENTITY: &str = "The cluster proves its own identity, so no key is stored. After you add the provider, \
+    `evermint integrate trust --provider NAME` prints how to make the service trust it.";
+
+const AUDIENCE_EXAMPLE: &str = "//iam.googleapis.com/projects/NUMBER/locations/global/workloadIdentityPools/POOL/providers/NAME";
+
+const ADVICE_FOR_GOOGLE: &str = "If the replicas run on Google Cloud, choose host identity. Otherwise, a service account key \
+    is the quickest way to start, and cluster identity avoids storing a key.";
+
 /// How a provider gets its token.
 #[derive(Clone, Copy)]
 enum Way<'p> {
@@ -73,6 +84,12 @@ impl<'p> Way<'p> {
     fn name(self) -> String {
         match self {
             Self::Login(..) => "log in".to_owned(),
+            Self::Material(_, spec) if spec.strategy == Strategy::GoogleServiceAccountJwt => {
+                "service account key".to_owned()
+            }
+            Self::Material(_, spec) if spec.strategy == Strategy::GoogleAuthorizedUser => {
+                "gcloud credentials".to_owned()
+            }
             Self::Material(..) | Self::Keyless(..) => {
                 let name = self.id().trim_start_matches("oauth2-");
                 name.trim_start_matches("google-").replace('-', " ")
@@ -81,7 +98,22 @@ impl<'p> Way<'p> {
         }
     }
 
-    /// The one of the page.
+    fn explanation(self, redirect_uri: &str) -> String {
+        match self {
+            Self::Login(..) => profiles::redirect_advice(redirect_uri),
+            Self::Material(_, spec) => format!(
+                "How Evermint gets tokens: {}. Your secrets are stored encrypted.",
+                spec.strategy.about()
+            ),
+            Self::Keyless(Identity::Host, ..) => ABOUT_HOST_IDENTITY.to_owned(),
+            Self::Keyless(Identity::Cluster, ..) => ABOUT_CLUSTER_IDENTITY.to_owned(),
+            Self::Static => {
+                "Evermint serves this value unchanged, and does not refresh it.".to_owned()
+            }
+        }
+    }
+
+    /// The way that the page's URL selects.
     fn chosen(ways: &[Self], visit: &Visit) -> Self {
         let named = ways.iter().find(|way| way.id() == visit.param("way"));
         named.or(ways.first()).copied().unwrap_or(Self::Static)
@@ -101,28 +133,21 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
     let profile = found.profile();
     let ways = Way::all(profile, !redirect_uri.is_empty());
     let way = Way::chosen(&ways, &visit);
-    let (submit, about) = match way {
-        Way::Login(..) => ("Log in and add", profiles::redirect_advice(&redirect_uri)),
-        Way::Material(_, spec) => (
-            "Add provider",
-            format!(
-                "Mints tokens: {}. Secrets stay in the cluster.",
-                spec.strategy.about()
-            ),
-        ),
-Way::Keyless(Identity::Host, ..) => ("Add provider", "Mints as the replicas' host in its cloud, without a key. `issuers.host_identity` has to name this workspace.".to_owned()),
-Way::Keyless(Identity::Cluster, ..) => ("Add provider", "Mints with the cluster's assertions, without a key. `evermint integrate trust --provider NAME` then prints what makes the issuer trust them.".to_owned()),
-        Way::Static => (
-            "Add provider",
-            "Sandboxes get the value as it is. Nothing refreshes it.".to_owned(),
-        ),
+
+    let submit = match way {
+        Way::Login(..) => "Log in and add",
+        _ => "Add provider",
     };
     let title = format!("New provider: {}", profiles::title(profile));
     let back = visit.link("/provider/catalogue", &[]);
     let mut form = Form::new::<v1::CreateProviderRequest>(&visit, title, submit, back)
         .anywhere(&visit)
-        .about(about)
         .field(new_name().value(profile.id.as_str()));
+    if let Some(advice) = recommendation(&ways) {
+        form = form.about(advice);
+    }
+    form = form.about(way.explanation(&redirect_uri));
+
     let groups = ways.iter().filter(|_| ways.len() > 1).map(|other| Group {
         name: other.name(),
         link: visit.with(&[("way", other.id())]),
@@ -131,36 +156,89 @@ Way::Keyless(Identity::Cluster, ..) => ("Add provider", "Mints with the cluster'
         count: None,
     });
     form.groups = groups.collect();
-    match way {
+
+    form.fields.extend(match way {
         Way::Login(credential, spec)
         | Way::Material(credential, spec)
         | Way::Keyless(_, credential, spec) => {
-            let spec = &mut spec.clone();
-            if let Way::Keyless(identity, ..) = way {
-                spec.material
-                    .retain(|m| !REPLACED.contains(&m.name.as_str()));
-                for material in &mut spec.material {
-                    material.required &= !identity.waives(&material.name);
-                }
-            }
-            let is_login = matches!(way, Way::Login(..));
-            form.fields
-                .extend(profiles::material(profile, spec, is_login));
-            let key = credential.env_vars.first().map_or("", |key| key.as_str());
-            let variable = Field::text("credential_key", "Variable").value(key);
-            let variable = variable.hint("The name of the token in sandboxes.");
-            form.fields.push(variable.rare(true));
-            if !is_login {
-                let hint = "NAME=VALUE in each line, for other material of the strategy.";
-                let more = Field::new(Kind::Lines, MORE, "More material");
-                form.fields.push(more.hint(hint).rare(true));
-            }
+            refresh_fields(profile, way, credential, spec.clone())
         }
-        Way::Static => form.fields.extend(static_fields(profile)),
+        Way::Static => static_fields(profile).collect(),
+    });
+    form.fields
+        .extend(profiles::settings(Some(profile), &Default::default()));
+
+    if let Way::Keyless(identity, _, spec) = way
+        && spec.strategy == Strategy::GoogleExternalAccount
+    {
+        adjust_for_google(&mut form.fields, profile, identity);
     }
-    let settings = profiles::settings(Some(profile), &Default::default());
-    form.fields.extend(settings);
     Ok(form)
+}
+
+/// Helps to choose if a service has many ways.
+fn recommendation(ways: &[Way<'_>]) -> Option<String> {
+    let has = |id: &str| ways.iter().any(|way| way.id() == id);
+    if has(Strategy::GoogleServiceAccountJwt.as_str()) && has("host-identity") {
+        return Some(ADVICE_FOR_GOOGLE.to_owned());
+    }
+    (ways.len() > 2).then(|| format!("If you are unsure, choose “{}”.", ways[0].name()))
+}
+
+fn refresh_fields(
+    profile: &Profile,
+    way: Way<'_>,
+    credential: &ProfileCredential,
+    mut spec: RefreshSpec,
+) -> Vec<Field> {
+    if let Way::Keyless(identity, ..) = way {
+        spec.material
+            .retain(|m| !REPLACED.contains(&m.name.as_str()));
+        for material in &mut spec.material {
+            material.required &= !identity.waives(&material.name);
+        }
+    }
+    let is_login = matches!(way, Way::Login(..));
+    let mut fields = profiles::material(profile, &spec, is_login);
+
+    let key = credential.env_vars.first().map_or("", |key| key.as_str());
+    let variable = Field::text("credential_key", "Variable").value(key);
+    fields.push(
+        variable
+            .hint("The token's environment variable in sandboxes.")
+            .rare(true),
+    );
+
+    if !is_login {
+        let hint = "Any other inputs of the strategy, one NAME=VALUE per line.";
+        fields.push(
+            Field::new(Kind::Lines, MORE, "More material")
+                .hint(hint)
+                .rare(true),
+        );
+    }
+    fields
+}
+
+/// Google's strategy normally starts from a credentials file. With an identity, the user enters its few values directly.
+fn adjust_for_google(fields: &mut [Field], profile: &Profile, identity: Identity) {
+    let project = profile.config.iter().find(|key| key.is_called("project"));
+    let is_cluster = identity == Identity::Cluster;
+
+    for field in fields {
+        match field.name.split_once('.') {
+            Some((_, "external_account_json")) => field.is_rare = true,
+            Some((_, "service_account_email")) => field.is_rare = false,
+            Some((_, "audience")) if is_cluster => {
+                field.is_rare = false;
+                field.placeholder = AUDIENCE_EXAMPLE.to_owned();
+            }
+            Some((_, name)) if is_cluster && project.is_some_and(|key| key.name == name) => {
+                field.is_rare = false
+            }
+            _ => {}
+        }
+    }
 }
 
 fn static_fields(profile: &Profile) -> impl Iterator<Item = Field> {

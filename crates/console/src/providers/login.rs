@@ -58,7 +58,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             "Set `login.public_url` on the replicas, or run `evermint provider login {}`.",
             provider.name
         ),
-        uri => format!("The OAuth app has to have the redirect URI `{uri}`. A grant that works stays until the new one has minted."),
+        uri => format!("The OAuth app needs the redirect URI `{uri}`. The current grant is kept until the new one has produced a token."),
     });
     let found = profiles::find(&visit, &provider.r#type)?;
     let specs = found.profile().credentials.iter().flat_map(|c| &c.refresh);
@@ -115,7 +115,9 @@ async fn confirm(visit: Visit) -> Result<Done, Status> {
     let confirmed = visit.call(request).await?;
     let verdict = confirmed.status.unwrap_or_default().verdict();
     let note = match verdict {
-        _ if confirmed.pending => "The issuer has not answered yet. This page follows.".to_owned(),
+        _ if confirmed.pending => {
+            "The issuer has not responded yet. This page updates automatically.".to_owned()
+        }
         v1::Verdict::Fresh => format!("Logged in. Provider {name} has a fresh token."),
         other => format!("Logged in. The state of {name} is {}.", name_of(other)),
     };

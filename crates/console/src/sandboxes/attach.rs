@@ -47,7 +47,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         .field(
             Field::lines("attachment.narrow", "Narrow the token")
                 .value(pairs_text(&terms.narrow))
-                .hint("KEY=VALUE in each line, such as repositories=api. The issuer enforces it."),
+                .hint("One KEY=VALUE per line, such as repositories=api. The issuer enforces it."),
         )
         .field(
             Field::choice("attachment.access", "Access", &ACCESS)
@@ -57,7 +57,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         .field(
             Field::lines("attachment.rules", "Allowed requests")
                 .value(terms.rules.join("\n"))
-                .hint("One in each line, such as POST /v1/search/**."),
+                .hint("One per line, such as POST /v1/search/**."),
         )
         .field(
             Field::lines("attachment.deny_rules", "Denied requests")
@@ -67,7 +67,7 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
         .field(
             Field::lines("attachment.variables", "Renamed variables")
                 .value(pairs_text(&terms.variables))
-                .hint("OLD=NEW in each line, such as GITHUB_TOKEN=WORK_TOKEN.")
+                .hint("One OLD=NEW per line, such as GITHUB_TOKEN=WORK_TOKEN.")
                 .rare(terms.variables.is_empty()),
         ))
 }
@@ -101,7 +101,7 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     let set = visit.call(request).await?;
     let note = match set.attached {
         true => format!("Attached {provider}."),
-        false => format!("Saved the terms of {provider}."),
+        false => format!("Saved the attachment of {provider}."),
     };
     let note = with_warnings(&note, &set.warnings);
     Ok(Done::Page(show::page(&visit, &sandbox.name), note))
@@ -110,7 +110,7 @@ pub(super) async fn attach(visit: Visit, typed: Typed) -> Result<Done, Rejected>
 pub(super) async fn ask_detach(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Detach {} from sandbox {name}?", visit.param("provider"));
     let (form, _) = about::<v1::DetachProviderRequest>(&visit, title, "Detach").await?;
-    let about = "The sandbox loses the credentials of this provider at once, and its terms.";
+    let about = "The sandbox immediately loses access to this provider. The attachment's rules and narrowing are deleted.";
     Ok(form.about(about).destructive())
 }
 

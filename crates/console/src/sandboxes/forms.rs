@@ -74,7 +74,7 @@ pub(super) async fn ask_token(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("New token for sandbox {name}");
     let (form, _) = about::<v1::IssueSandboxTokenRequest>(&visit, title, "Create token").await?;
     let lifetime = Field::text("lifetime_secs", "Lifetime").placeholder("1h");
-    let about = "The agent logs in with this token, and renews it. Other tokens stay valid.";
+    let about = "The agent authenticates with this token, and renews it. Other tokens stay valid.";
     Ok(form.about(about).field(lifetime.hint("At most 24h.")))
 }
 
@@ -100,7 +100,7 @@ pub(super) async fn token(visit: Visit, typed: Typed) -> Result<Done, Rejected> 
 pub(super) async fn ask_revoke(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Revoke all tokens of sandbox {name}?");
     let (form, _) = about::<v1::RevokeSandboxTokensRequest>(&visit, title, "Revoke tokens").await?;
-    let about = "Its running agents get no more credentials until they have a new token.";
+    let about = "Its running agents lose access until you give them a new sandbox token.";
     Ok(form.about(about).destructive())
 }
 
@@ -118,8 +118,7 @@ pub(super) async fn revoke(visit: Visit, _: Typed) -> Result<Done, Rejected> {
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {
     let title = |name: &str| format!("Delete sandbox {name}?");
     let (form, _) = about::<v1::DeleteSandboxRequest>(&visit, title, "Delete sandbox").await?;
-    let about =
-        "Its agents get no more credentials, and its narrowed tokens end. Its providers stay.";
+    let about = "Its agents lose access, and its narrowed tokens are no longer served. Its providers are not deleted.";
     Ok(form.about(about).destructive())
 }
 

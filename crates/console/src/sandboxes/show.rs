@@ -71,7 +71,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
         ) {
             let calls = link_in(&workspace, "/calls", &[("sandbox", name)]);
             page.buttons.push(Button::new(
-                "Calls of an ended sandbox with this name",
+                "Calls of an earlier sandbox with this name",
                 calls,
             ));
         }

@@ -64,7 +64,7 @@ const scenes = {
 
     await rows.first().getByRole("link").click();
     await page.getByText("invalid_grant").first().waitFor();
-    await page.getByText("You can do:").waitFor();
+    await page.getByText("Next step:").waitFor();
     await isAccessible(page);
     await picture(page, "credential", desktop, "light");
     await page.keyboard.press("Escape");

@@ -168,7 +168,7 @@ async function addSandboxAndClient(page) {
   await open(page, "Done");
   await page.getByRole("heading", { name: "nightly-report", exact: true }).waitFor();
   await page.goBack();
-  await page.getByRole("heading", { name: "The secret is gone" }).waitFor();
+  await page.getByRole("heading", { name: "The secret cannot be shown again" }).waitFor();
 }
 
 // Short tokens and an issuer that fails for a while, so that the plots have a history.

@@ -154,7 +154,7 @@ async fn a_long_list_has_pages_and_a_search() {
     let found = admin.get("/sandboxes?q=TASK-10&from=100").await;
     assert_eq!(found.text().matches("task-").count(), 5);
     let ended = admin.get("/sandboxes?q=ended").await;
-    let calls = ended.target("Calls of an ended sandbox with this name");
+    let calls = ended.target("Calls of an earlier sandbox with this name");
     assert_eq!(calls, "/calls?workspace=default&sandbox=ended");
 }
 
