@@ -1,4 +1,6 @@
 //! `-h`: one screen with the main options and an example. `--help` has everything.
+//!
+//! It leaves out options rather than parts of their descriptions, because a warning usually comes last.
 
 use clap::builder::StyledStr;
 use clap::{Arg, Command};
@@ -9,27 +11,51 @@ const EXAMPLES: &str = include_str!("examples.txt");
 /// Options that are shown besides the required ones and those of the example.
 const OPTIONS_MAX: usize = 10;
 
+/// Lines that those options may fill.
+const OPTION_LINES_MAX: usize = 20;
+
+/// The width of an option's description, which is printed beside its name.
+const DESCRIPTION_COLUMNS: usize = 70;
+
 /// Shortens the help of `command`, which is called as `path`, and that of its subcommands.
 pub(crate) fn shorten(command: Command, path: &str) -> Command {
     let example = example(path).unwrap_or_default();
-    let (mut others, about) = (0, first_clause(command.get_about()));
+    let example_options: Vec<_> = example
+        .split(' ')
+        .filter_map(|word| word.strip_prefix("--"))
+        .collect();
+    let mut options = 0;
+    let mut lines = 0;
+    let mut omitted = 0;
+
     let command = command.mut_args(|arg| {
-        let is_in_example = example.split(' ').any(|word| {
-            word.strip_prefix("--")
-                .is_some_and(|long| arg.get_long() == Some(long))
-        });
-        let is_main = arg.is_positional() || arg.is_required_set() || is_in_example;
-        let is_hidden = arg.is_hide_set() || arg.is_global_set();
-        others += usize::from(!is_main && !is_hidden);
-        one_line(arg).hide(is_hidden || (!is_main && others > OPTIONS_MAX))
+        if arg.is_hide_set() || arg.is_global_set() {
+            return arg.hide(true);
+        }
+        let description = wrap(arg.get_help());
+
+        let is_in_example = arg
+            .get_long()
+            .is_some_and(|long| example_options.contains(&long));
+        if !(arg.is_positional() || arg.is_required_set() || is_in_example) {
+            options += 1;
+            lines += description.len();
+            if options > OPTIONS_MAX || lines > OPTION_LINES_MAX {
+                omitted += 1;
+                return arg.hide(true);
+            }
+        }
+        without_details(arg).help(description.join("\n"))
     });
-    let more = match others.saturating_sub(OPTIONS_MAX) {
+
+    let more = match omitted {
         0 => String::new(),
-        n => format!(" {n} more of the options,"),
+        1 => ", one more option,".to_owned(),
+        n => format!(", {n} more options,"),
     };
+    let hint = format!("--help shows details{more} and client options such as --context.");
     command
-        .about(about)
-        .after_help(format!("Example:\n  {example}\n\n--help has the details,{more} and client options such as --context."))
+        .after_help(format!("Example:\n  {example}\n\n{hint}"))
         .disable_help_subcommand(true)
         // A wrapped example cannot be copied.
         .term_width(0)
@@ -46,22 +72,24 @@ fn example(path: &str) -> Option<&'static str> {
     })
 }
 
-fn one_line(arg: Arg) -> Arg {
-    let (help, takes_value) = (
-        first_clause(arg.get_help()),
-        arg.get_action().takes_values(),
-    );
-    arg.help(help)
-        .help_heading(None)
+fn without_details(arg: Arg) -> Arg {
+    let takes_value = arg.get_action().takes_values();
+    arg.help_heading(None)
         .hide_env(true)
         .hide_default_value(takes_value)
 }
 
-fn first_clause(text: Option<&StyledStr>) -> String {
-    let mut text = text.map(ToString::to_string).unwrap_or_default();
-    let ends = [". ", ": ", "; ", " (", " [", ", such as", "\n"].map(|mark| text.find(mark));
-    text.truncate(ends.into_iter().flatten().min().unwrap_or(text.len()));
-    text
+fn wrap(text: Option<&StyledStr>) -> Vec<String> {
+    let text = text.map(ToString::to_string).unwrap_or_default();
+    let mut lines: Vec<String> = Vec::new();
+
+    for word in text.split_whitespace() {
+        match lines.last_mut() {
+            Some(line) if line.len() + word.len() < DESCRIPTION_COLUMNS => line.extend([" ", word]),
+            _ => lines.push(word.to_owned()),
+        }
+    }
+    lines
 }
 
 #[cfg(test)]
@@ -96,6 +124,22 @@ mod tests {
             &mut problems,
         );
         assert!(problems.is_empty(), "{}", problems.join("\n"));
+    }
+
+    #[test]
+    fn a_warning_at_the_end_of_a_description_is_shown() {
+        let option = Arg::new("force")
+            .long("force")
+            .help("Skip checks; may lose data.");
+        let command = Command::new("wipe")
+            .about("Wipe it. There is no undo.")
+            .arg(option);
+
+        let help = shorten(command, "wipe").render_help().to_string();
+        assert!(
+            help.contains("may lose data") && help.contains("no undo"),
+            "{help}"
+        );
     }
 
     #[test]

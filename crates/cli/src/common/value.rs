@@ -247,7 +247,8 @@ pub fn unique<V>(pairs: impl IntoIterator<Item = (String, V)>) -> Result<BTreeMa
 pub fn moment(text: &str) -> Result<u64> {
     moment_after(text, evermint_report::page::wall_ms()).ok_or_else(|| {
         anyhow!(
-            "expected a time as 2026-07-16T00:00:00Z, as milliseconds (not seconds) since 1970, or as +1h from now"
+            "expected a time as 2026-07-16T00:00:00Z, as milliseconds (not seconds) since 1970, \
+             or as +1h from now"
         )
     })
 }
@@ -275,7 +276,7 @@ pub fn end(text: &str) -> Result<(String, u64)> {
 /// Parses the id of a user. In a request, an empty one would mean no user.
 pub fn user_id(text: &str) -> Result<String> {
     match text.is_empty() {
-        true => bail!("expected the app's id of a user, such as an email address"),
+        true => bail!("expected your app's id for the user, such as u-1042"),
         false => Ok(text.to_owned()),
     }
 }

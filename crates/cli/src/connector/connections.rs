@@ -27,7 +27,7 @@ const MINT_WAIT: Time = Time::secs(20);
 pub struct UserArgs {
     /// The connector's name.
     pub(super) connector: String,
-    /// Your app's own id of the user, such as an email address.
+    /// Your app's id for the user, such as u-1042. Avoid email addresses: ids are stored unencrypted, and stay in the audit trail.
     #[arg(long, value_parser = user_id, value_name = "ID")]
     pub(super) user: String,
 }
