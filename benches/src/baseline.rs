@@ -48,9 +48,16 @@ pub(crate) async fn run(baseline: Option<&Path>) -> anyhow::Result<()> {
     ] {
         compare(name, async |n| {
             let (urls, cpu) = (clusters[n].urls(), || clusters[n].cpu());
-            Ok(writes::writes(System::Evermint, &urls, cpu, clients, TURN)
-                .await?
-                .0)
+            Ok(writes::writes(
+                System::Evermint,
+                &urls,
+                cpu,
+                writes::Load::Different,
+                clients,
+                TURN,
+            )
+            .await?
+            .0)
         })
         .await?;
     }

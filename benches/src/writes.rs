@@ -15,6 +15,15 @@ pub(crate) const CLIENTS: [usize; 3] = [1, 64, 256];
 /// Connections that many clients share, to each member.
 const CONNECTIONS: usize = 3;
 
+/// What the clients write.
+#[derive(Clone, Copy)]
+pub(crate) enum Load {
+    /// Each client writes ever new values to its own key.
+    Different,
+    /// All clients write the same value to one key, like copies of one provisioning script.
+    Identical,
+}
+
 /// A sample, and the CPU time of all members for one write.
 type Cost = (Sample, Duration);
 
@@ -31,18 +40,28 @@ pub(crate) async fn run(
     );
     let bare = Bare::start(&Bytes::new(), evermint.dir()).await?;
     let bare_urls = vec![bare.url.clone(); MEMBERS];
-    let of_cluster = async |cluster: &Cluster, clients| {
+    let of_cluster = async |cluster: &Cluster, load, clients| {
         let cpu = || cluster.cpu();
-        writes(cluster.system, &cluster.urls(), cpu, clients, step).await
+        writes(cluster.system, &cluster.urls(), cpu, load, clients, step).await
     };
     for clients in CLIENTS {
         let (mut ours, mut theirs, mut limit) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..rounds {
-            ours.push(of_cluster(evermint, clients).await?);
+            ours.push(of_cluster(evermint, Load::Different, clients).await?);
             if let Some(etcd) = etcd {
-                theirs.push(of_cluster(etcd, clients).await?);
+                theirs.push(of_cluster(etcd, Load::Different, clients).await?);
                 let cpu = || bare.process.cpu();
-                limit.push(writes(System::Evermint, &bare_urls, cpu, clients, step).await?);
+                limit.push(
+                    writes(
+                        System::Evermint,
+                        &bare_urls,
+                        cpu,
+                        Load::Different,
+                        clients,
+                        step,
+                    )
+                    .await?,
+                );
             }
         }
         let ours = middle(ours);
@@ -62,6 +81,23 @@ pub(crate) async fn run(
             limit.per_second / theirs.0.per_second
         ));
     }
+
+    say("\nIdentical updates of one provider, beside different ones");
+    say("clients  different/s  identical/s  ratio");
+    for clients in CLIENTS {
+        let mut different = Vec::new();
+        let mut identical = Vec::new();
+        for _ in 0..rounds {
+            different.push(of_cluster(evermint, Load::Different, clients).await?);
+            identical.push(of_cluster(evermint, Load::Identical, clients).await?);
+        }
+
+        let [different, identical] = [different, identical].map(|costs| middle(costs).0.per_second);
+        let ratio = identical / different;
+        say(format_args!(
+            "{clients:>7}  {different:>11.0}  {identical:>11.0}  {ratio:>5.2}"
+        ));
+    }
     Ok(())
 }
 
@@ -77,12 +113,13 @@ fn middle(costs: Vec<Cost>) -> Cost {
     (median(samples), cpu[cpu.len() / 2])
 }
 
-/// Each client writes its own value again and again, to each member in turn. A single client with one member would measure
+/// Each client writes again and again, to each member in turn. A single client with one member would measure
 /// whether that member is the leader.
 pub(crate) async fn writes(
     system: System,
     urls: &[String],
     cpu: impl Fn() -> anyhow::Result<Duration>,
+    load: Load,
     clients: usize,
     step: Duration,
 ) -> anyhow::Result<Cost> {
@@ -103,7 +140,10 @@ pub(crate) async fn writes(
     let sample = closed_loop(workers.collect(), step, move |(n, count): (usize, u64)| {
         let member = channels[(n + count as usize) % channels.len()].clone();
         async move {
-            system.write(member, n, count).await?;
+            match load {
+                Load::Different => system.write(member, n, count).await?,
+                Load::Identical => system.write(member, 0, 0).await?,
+            }
             Ok((n, count + 1))
         }
     })

@@ -4,6 +4,7 @@ import base64
 import json
 import secrets
 import threading
+from contextlib import suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl
@@ -100,6 +101,11 @@ class Issuer:
 
 
 class Handler(BaseHTTPRequestHandler):
+    def handle(self):
+        # A replica hangs up when it aborts a mint or stops.
+        with suppress(ConnectionError):
+            super().handle()
+
     def do_POST(self):
         request = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
         with self.server.issuer.lock:

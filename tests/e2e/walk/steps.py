@@ -190,6 +190,24 @@ def mistype_app_secret(world):
     check("the output is truthful", result.returncode == REJECTED or json.loads(result.stdout)["pending"], result)
 
 
+def withdraw_secrets(world):
+    """During an outage, an operator supplies a new secret and then goes back to the stored one."""
+    world.recover()
+    world.issuer.is_down = True
+
+    if world.users:
+        for secret in new_secret(), world.issuer.client_secrets["app"][-1]:
+            world.run(f"connector update app --credential=client_secret={secret}")
+        connector = world.cluster.api("GET", "connectors/app?consistent=true")["connector"]
+        check("the last request wins", not connector["change_pending"], connector)
+
+    for name in some(world, with_grant(world)):
+        world.run(f"provider update {name} --credential=client_secret={new_secret()}", expect=(PENDING,))
+        world.run(declaration(world, name, world.providers[name].grant).replace("--wait", ""))
+        refreshes = world.cluster.api("GET", "refreshes")["refreshes"]
+        check("the last request wins", not any(entry["change_pending"] for entry in refreshes), name)
+
+
 def apply_export(world):
     exported = world.run("export")[0].stdout
     world.run("diff -f -", stdin=exported)
@@ -238,6 +256,7 @@ WEIGHTS = {
     disconnect_users: 6,
     change_app_secret: 4,
     mistype_app_secret: 4,
+    withdraw_secrets: 2,
     apply_export: 2,
     begin_outage: 4,
     restart_replica: 1,

@@ -120,6 +120,7 @@ impl World {
             removed: BTreeSet::new(),
             expires_at: None,
             retries: !matches!(slip, Slip::Timing | Slip::Scopes),
+            withdraws: false,
         }))
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result};
+use evermint_process::stdio::note;
 
 use evermint_proto::v1;
 use tonic::Code;
@@ -134,13 +135,34 @@ pub(super) async fn plan(files: &Files, set: &str, client: &ClientContext) -> Re
                 .push(name.to_string());
         }
     }
-    let left_alone = kept.values().map(|names| {
+    let left_alone = kept.iter().map(|(workspace, names)| {
         let names = names.join(", ");
+        let place = if workspace.is_empty() {
+            "platform"
+        } else {
+            workspace
+        };
         format!(
-            "the set also has objects that this run does not prune: {names}; to delete them, \
-             declare their workspace with `providers: []`"
+            "the set also has objects that this run does not prune: {place} ({names}); \
+             to delete them, declare their workspace with `providers: []`"
         )
     });
+
+    let unowned = stored
+        .iter()
+        .filter(|(name, object)| {
+            object.set.is_empty()
+                && files.workspaces.contains(&name.workspace)
+                && !files.objects.contains_key(*name)
+                && !renamed.contains(*name)
+        })
+        .count();
+    if unowned > 0 && stored.values().all(|object| object.set != set) {
+        note(&format!(
+            "note: --prune skips the objects that belong to no set ({unowned}); `apply --adopt` adds declared objects to this set"
+        ));
+    }
+
     Ok(Pruning {
         obsolete,
         left_alone: left_alone.collect(),

@@ -122,9 +122,13 @@ impl Render for Report {
             count(Change::Delete),
         );
         let same = self.unchanged;
+        let pending = match self.changes.iter().filter(|change| change.pending).count() {
+            0 => String::new(),
+            count => format!(", {count} pending"),
+        };
         match self.applied {
             true => page.line(format!(
-                "{new} created, {other} updated, {gone} deleted, {same} unchanged"
+                "{new} created, {other} updated, {gone} deleted, {same} unchanged{pending}"
             )),
             // As with diff(1), no difference is no output.
             false if self.changes.is_empty() => {}

@@ -391,7 +391,7 @@ impl Gateways {
                 None => gateway.endpoint.connect().await,
             };
             let status = match channel {
-                Err(error) => Status::unavailable(causes(&error)),
+                Err(error) => connection_failure(error),
                 Ok(channel) => {
                     let unreadable =
                         |e| explain(&gateway.url, &Status::unauthenticated(format!("{e}")));
@@ -490,6 +490,21 @@ fn is_private(gateway: &Gateway) -> bool {
     gateway.tls.is_some() || gateway.endpoint.uri().host().is_some_and(is_loopback)
 }
 
+fn connection_failure(error: tonic::transport::Error) -> Status {
+    let mut status = Status::unavailable(causes(&error));
+    status.set_source(Arc::new(error));
+    status
+}
+
+/// An `io::Error` does not list the TLS error that it wraps among its sources.
+fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
+    matches!(
+        wrapped.and_then(|inner| inner.downcast_ref()),
+        Some(rustls::Error::InvalidCertificate(_))
+    )
+}
+
 /// Returns the causes of a transport error in one line, without its own generic text.
 fn causes(error: &tonic::transport::Error) -> String {
     let mut told: Vec<String> = Vec::new();
@@ -508,7 +523,7 @@ fn no_gateway_error(missed: &[(&str, Status)]) -> anyhow::Error {
     for (url, status) in missed {
         told.push(format!("{url}: {}", status.message()));
         answered |= status.metadata().contains_key(REASON);
-        untrusted |= status.message().contains("certificate");
+        untrusted |= anyhow::Chain::new(status).any(is_certificate_error);
     }
     let advice = if untrusted {
         "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate"

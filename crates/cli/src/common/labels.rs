@@ -1,7 +1,7 @@
 //! Labels on the command line.
 
 use anyhow::{Result, bail};
-use evermint_core::labels::{Labels, has_all};
+use evermint_core::labels::Labels;
 use evermint_process::exit::advised;
 
 /// Parses `NAME=VALUE`.
@@ -13,8 +13,10 @@ pub fn label(text: &str) -> Result<(String, String)> {
 }
 
 /// Fails if a replica of release 0.1.1, which knows no labels, has ignored the `wanted` ones.
+///
+/// The values are not compared, because a concurrent command may already have changed them again.
 pub fn check_stored(stored: Option<&Labels>, wanted: &Labels) -> Result<()> {
-    match stored.is_none_or(|stored| has_all(stored, wanted)) {
+    match stored.is_none_or(|stored| wanted.is_empty() || !stored.is_empty()) {
         true => Ok(()),
         false => Err(advised(
             "the rest was done, but the replica does not know labels",

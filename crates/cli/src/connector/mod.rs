@@ -282,7 +282,17 @@ async fn update(args: UpdateArgs, client: &ClientContext) -> Result<()> {
     (request.workspace, request.name) = (client.workspace.clone(), args.name);
     (request.expected_version, request.skip_check) = (args.if_version, args.no_check);
 
+    let has_secret = !request.credentials.is_empty();
     let answer = client.gateways.write(request).await?;
+    if has_secret
+        && answer
+            .connector
+            .iter()
+            .any(|connector| connector.connections == 0)
+    {
+        note("warning: the secret was not tested, because the connector has no users yet");
+    }
+
     let done = if answer.pending {
         format!(
             "the change of connector {name} is pending: it could not be tested yet, and applies when a user's connection has minted with it"

@@ -80,6 +80,15 @@ impl ClientArgs {
         if let Some((name, stored)) = context
             && self.fits_context(&name, &stored, given).await?
         {
+            if given.is_variable("admin_token_file")
+                && !given.has("gateway")
+                && stored.has_credentials()
+                && stored.admin_token_file != self.admin_token_file
+            {
+                note(&format!(
+                    "warning: EVERMINT_ADMIN_TOKEN_FILE replaces the credentials of context {name}"
+                ));
+            }
             self.complete(stored, given);
             self.context = Some(name);
         }
@@ -180,13 +189,7 @@ impl ClientArgs {
             return Ok(true);
         }
 
-        let mut home = Self {
-            deadline: self.deadline,
-            ..Self::default()
-        };
-        home.complete(stored.clone(), &GivenOptions::default());
-        let mut target = self.clone();
-        target.complete(stored.clone(), given);
+        let (home, target) = self.both_sides(stored, given);
 
         // If the cluster cannot be asked, a certificate from the context's own CA has to do.
         let is_pinned = stored.tls_ca.is_some()
@@ -210,8 +213,51 @@ impl ClientArgs {
             return Ok(false);
         }
         Err(usage(format!(
-            "{problem}; name either the context or the gateway, or store the address with `evermint context set {name} --gateway URL,…`"
+            "{problem}; name either the context (--context, EVERMINT_CONTEXT) or the gateway (--gateway, EVERMINT_GATEWAY), or store the address with `evermint context set {name} --gateway URL,…`"
         )))
+    }
+
+    /// Refuses to point a context at another cluster while it keeps the credentials of the old one.
+    pub(super) async fn check_move(
+        &self,
+        name: &str,
+        stored: &StoredContext,
+        given: &GivenOptions,
+    ) -> Result<()> {
+        let has_new_credentials = given.credentials().any(|option| given.is_flag(option));
+        let keeps_a_gateway = self
+            .gateway
+            .iter()
+            .any(|url| membership::lists(&stored.gateway, url));
+        if !given.is_flag("gateway")
+            || !stored.has_credentials()
+            || has_new_credentials
+            || keeps_a_gateway
+        {
+            return Ok(());
+        }
+
+        let (home, target) = self.both_sides(stored, given);
+        match membership::check(&home, &target).await {
+            Membership::Same(_) => Ok(()),
+            Membership::Unknown | Membership::Foreign => Err(usage(format!(
+                "the new gateway is not a known replica of the cluster of context {name}; \
+             give the credentials for it too, with --admin-token-file or --client-cert"
+            ))),
+        }
+    }
+
+    /// The options of a context alone, and those of this command as the context completes them.
+    fn both_sides(&self, stored: &StoredContext, given: &GivenOptions) -> (Self, Self) {
+        let mut home = Self {
+            deadline: self.deadline,
+            ..Self::default()
+        };
+        home.complete(stored.clone(), &GivenOptions::default());
+
+        let mut target = self.clone();
+        target.complete(stored.clone(), given);
+        (home, target)
     }
 
     fn ignore_variables(&mut self, options: &[&str], given: &mut GivenOptions) {
@@ -250,7 +296,7 @@ impl ClientArgs {
 }
 
 /// The gateways in the environment, even if a flag overrides them.
-fn exported_gateways() -> Option<Vec<String>> {
+pub(super) fn exported_gateways() -> Option<Vec<String>> {
     let list = std::env::var("EVERMINT_GATEWAY").ok()?;
     (!list.is_empty()).then(|| list.split(',').map(str::to_owned).collect())
 }

@@ -12,6 +12,7 @@ use anyhow::Result;
 pub use choice::GivenOptions;
 use evermint_core::id::{Name, Workspace};
 use evermint_process::exit::usage;
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 use store::{Contexts, StoredContext};
 use tonic::Code;
@@ -44,6 +45,7 @@ pub enum ContextCommand {
 
 impl ContextCommand {
     pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<()> {
+        let is_set = matches!(self, Self::Set { .. });
         let contexts = match self {
             Self::List => Contexts::load(),
             Self::Set { name } => set(name.to_string(), client.clone(), given.clone()).await,
@@ -59,7 +61,14 @@ impl ContextCommand {
                 Ok(())
             }),
         };
-        client.output.show(&contexts?)
+        let contexts = contexts?;
+
+        if contexts.current.is_some() && !is_set && choice::exported_gateways().is_some() {
+            note(
+                "warning: EVERMINT_GATEWAY is set, so commands ignore the current context; unset it, or pass --context",
+            );
+        }
+        client.output.show(&contexts)
     }
 }
 
@@ -88,6 +97,7 @@ async fn set(name: String, mut client: ClientArgs, mut given: GivenOptions) -> R
     let is_edit = options.iter().any(|option| given.is_flag(option));
     if is_edit && let Some(stored) = Contexts::load()?.contexts.get(&name) {
         client.prefer_context(stored, &mut given)?;
+        client.check_move(&name, stored, &given).await?;
     }
     client.prefer_gateway_flag(&mut given).await?;
 

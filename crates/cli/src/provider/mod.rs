@@ -181,6 +181,9 @@ struct MintArgs {
     /// The issuer's token endpoint, for types such as generic-oauth2.
     #[arg(long, value_name = "URL")]
     token_url: Option<String>,
+    /// The issuer's revocation endpoint, which `delete --revoke` needs.
+    #[arg(long, value_name = "URL")]
+    revoke_url: Option<String>,
     /// A scope to request (repeatable); those of the profile if none is given.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
@@ -210,6 +213,7 @@ impl MintArgs {
         let request = v1::ConfigureRefreshRequest {
             credential_key: self.credential_key.clone().unwrap_or_default(),
             token_url: self.token_url.clone().unwrap_or_default(),
+            revoke_url: self.revoke_url.clone().unwrap_or_default(),
             scopes: self.scope.clone(),
             replay: self.replay_policy,
             ..Default::default()

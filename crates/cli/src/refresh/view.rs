@@ -39,6 +39,13 @@ fn expires(refresh: &v1::RefreshStatus, page: &Page) -> Cell {
 /// Adds the cause or else the end of the login, the lost mint and the remedy, if there are any.
 fn notes(refresh: &v1::RefreshStatus, page: &mut Page) {
     let (provider, key, cause) = (&refresh.provider, &refresh.credential_key, &refresh.cause);
+    if refresh.change_pending {
+        let text = format!(
+            "{provider}/{key}: a change is pending; supply the stored secret again to withdraw it"
+        );
+        page.line(Cell::new(text, Tone::Warn));
+    }
+
     if !cause.is_empty() {
         let tone = match verdict_tone(&name(refresh.verdict())) {
             Tone::Good => Tone::Plain,

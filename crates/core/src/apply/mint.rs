@@ -411,7 +411,9 @@ impl Tx<'_> {
             FailureClass::ConfigRefused => {
                 // Nobody can correct a client that Evermint registered, but a login replaces it.
                 let mut health = if self.kind_of(failure) == FailureKind::InvalidClient
-                    && self.state.has_dynamic_client(credential)
+                    && self
+                        .state
+                        .has_dynamic_client(refresh.connector().unwrap_or(credential.id.provider))
                 {
                     let remedy = "the issuer no longer knows the client that Evermint registered; log in again to register a new one";
                     self.health(Verdict::NeedsReauthorization, cause, remedy.to_owned())

@@ -208,6 +208,9 @@ pub struct AmendRefresh {
     pub expires_at: Option<ValueEnd>,
     /// Makes the next mint due if the last one failed.
     pub retries: bool,
+    /// Whether it discards the pending amendment, even if it changes nothing else.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub withdraws: bool,
 }
 
 /// A replica gets no tickets for this time, so that it can finish its mints before its removal.

@@ -41,6 +41,11 @@ async fn pruning_stays_within_the_workspaces_that_the_input_lists() {
         emptied.err.contains("does not prune: default"),
         "{emptied:#?}"
     );
+    let report = prune("workspace: staging\nproviders: []", &["-o=json"]);
+    assert!(
+        report.out.contains("does not prune: default"),
+        "{report:#?}"
+    );
     assert!(names(&site, &["--workspace=staging"]).is_empty());
     assert_eq!(names(&site, &[]), ["007"]);
     site.stop().await;
@@ -239,5 +244,44 @@ async fn what_would_not_work_is_refused_or_named() {
     for _ in 0..2 {
         ends(&run(&site, "apply --wait", &text), 1, "T does not mint");
     }
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_export_still_matches_after_its_profile_has_gained_a_default() {
+    let site = Site::start().await;
+    let url = site.issuer.token_url();
+    let profile = |more: &str| {
+        let refresh = format!(
+            "{{strategy: oauth2-client-credentials, token_url_from_operator: true, material: [{{name: client_id}}, {{name: client_secret, secret: true}}]{more}}}"
+        );
+        format!(
+            "profiles: [{{id: own, credentials: [{{name: token, env_vars: [TOKEN], refresh: {refresh}}}]}}]\n"
+        )
+    };
+    let provider = format!(
+        "providers: [{{name: p, type: own, config: {{client_id: crm}}, credentials: {{client_secret: {{file: key.txt}}}}, refresh: {{token_url: '{url}'}}}}]"
+    );
+    ends(
+        &run(&site, "apply --set=s", &(profile("") + &provider)),
+        0,
+        "provider",
+    );
+    ends(
+        &run(
+            &site,
+            "apply --set=s",
+            &profile(", max_lifetime_seconds: 1800"),
+        ),
+        0,
+        "profile",
+    );
+
+    let diff = run(&site, "diff", &site.done(&["export"]).out);
+    assert_eq!(diff.code, Some(0), "{diff:#?}");
+
+    // A file that leaves the timing to the profile picks the new default up.
+    let diff = run(&site, "diff --set=s", &provider);
+    assert!(diff.out.contains("max_lifetime"), "{diff:#?}");
     site.stop().await;
 }

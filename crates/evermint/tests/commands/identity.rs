@@ -74,6 +74,10 @@ async fn an_operator_is_known_by_a_certificate() {
         assert!(started.elapsed() < crate::site::BOUND, "{:#?}", list(&by));
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
+    let other_ca = site.run(&["provider", "list", "--tls-ca=operators-ca.pem", &gateway]);
+    assert!(other_ca.err.contains("set --tls-ca"), "{other_ca:#?}");
+
     // The environment variable has the same effect.
     let mut from_environment = site.command(&["provider", "list", &ca, &gateway]);
     from_environment.env("EVERMINT_CLIENT_CERT", "alice.pem");

@@ -23,6 +23,7 @@ mod found;
 mod getting_started;
 mod grants;
 mod identity;
+mod keyless;
 mod login;
 mod logs;
 mod model_apis;

@@ -150,6 +150,7 @@ async fn an_incomplete_federation_is_refused_with_what_it_lacks() {
     let refused = site.run(&["provider", "create", "claude", "--type=anthropic", rule]);
     assert_eq!(refused.code, Some(1), "{refused:?}");
     assert!(refused.err.contains("organization_id"), "{refused:?}");
+    assert!(refused.err.contains("service_account_id"), "{refused:?}");
     site.stop().await;
 }
 
@@ -182,6 +183,7 @@ async fn a_route_to_anthropic_works_without_a_key_and_each_mint_reads_the_token_
         &format!("--config=identity_token_file={file}"),
         "--config=federation_rule_id=fdrl_1",
         "--config=organization_id=org-1",
+        "--config=service_account_id=svac_1",
         &format!("--config=base_url=http://{cloud}/v1"),
     ]);
     site.write("identity", "identity-2");

@@ -39,6 +39,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
     state.signing_keys.insert(key.id, Arc::new(key));
     let tokens = [1, 2].map(|id| {
         let sandbox = Sandbox {
+            allowed_hosts: Default::default(),
             id: SandboxId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("s{id}")).unwrap(),

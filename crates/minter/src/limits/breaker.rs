@@ -175,6 +175,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn an_expedited_probe_goes_out_at_once_and_does_not_lengthen_the_backoff() {
+        let now = Instant::now();
+        let mut breaker = opened(now);
+
+        breaker.expedite(now);
+        assert_eq!(breaker.enter(now), Ok(AdmittedAs::Probe));
+
+        breaker.failed(now);
+        assert_eq!(breaker.enter(now), Err(secs(2)));
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn one_probe_goes_out_after_the_backoff() {
         let now = Instant::now();
         let mut breaker = opened(now);

@@ -84,6 +84,7 @@ impl Sandboxes {
             identity: None,
             ttl_ms: None,
             user: String::new(),
+            allowed_hosts: Vec::new(),
         };
         let call = async |channel| sandboxes(channel).create_sandbox(request.clone()).await;
         let what = format!("create sandbox {name}");

@@ -129,7 +129,8 @@ impl Tx<'_> {
         if refresh.trial().is_some() || (changes_request && credential.ticket().is_some()) {
             return Err(Refusal::TicketOutstanding);
         }
-        let is_changed = changes_request || *old != *config || command.expires_at.is_some();
+        let is_changed =
+            changes_request || *old != *config || command.expires_at.is_some() || command.withdraws;
         let retries = command.retries && refresh.failures > 0;
         let mints = (changes_request || retries) && !refresh.is_restored();
         if !is_changed && !mints && refresh.rejected().is_none() {
@@ -154,7 +155,7 @@ impl Tx<'_> {
             return changed(true);
         }
 
-        if changes_request {
+        if changes_request || command.withdraws {
             self.cancel_amendments(&mut refresh);
         } else if let Some(pending) = refresh.pending_mut()
             && *old != *config

@@ -175,9 +175,9 @@ impl Credential {
 }
 
 impl State {
-    /// Whether Evermint has registered the OAuth client of a credential by itself.
-    pub fn has_dynamic_client(&self, credential: &Credential) -> bool {
-        let provider = self.providers.get(&credential.client_holder().provider);
+    /// Whether Evermint has registered the OAuth client of a provider or connector by itself.
+    pub fn has_dynamic_client(&self, id: ProviderId) -> bool {
+        let provider = self.providers.get(&id);
         let registration = provider.and_then(|provider| provider.config.get(setting::REGISTRATION));
         registration.is_some_and(|kind| kind == setting::DYNAMIC)
     }

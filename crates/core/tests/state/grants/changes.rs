@@ -54,6 +54,7 @@ pub(crate) fn amend(w: &World, change: impl FnOnce(&mut AmendRefresh)) -> Comman
         removed: BTreeSet::new(),
         expires_at: None,
         retries: false,
+        withdraws: false,
     };
     change(&mut command);
     Command::AmendRefresh(Box::new(command))

@@ -1,8 +1,10 @@
 //! Logins at MCP servers. The official conformance suite is in `tests/e2e/mcp`.
 
+use axum::response::Response;
 use serde_json::{Value, json};
 
-use super::service::{Service, answer, metadata, redirect, token, tokens};
+use super::connector::App;
+use super::service::{Request, Service, answer, metadata, redirect, token, tokens};
 use crate::site::Site;
 
 const DISCOVER: &str = "--type=mcp --discover=URL/mcp";
@@ -190,4 +192,55 @@ async fn apply_leaves_the_login_of_a_declared_provider_as_it_is() {
     service.log_in(&site, "").await.unwrap();
     assert_eq!(service.received("/authorize", "client_id"), ["client-0"; 2]);
     site.stop().await;
+}
+
+/// An issuer that deletes its first client after `ALLOWED` requests for tokens.
+fn deletes_client<const ALLOWED: usize>(request: &Request) -> Option<Response> {
+    let is_deleted = request.path == "/token"
+        && request.count >= ALLOWED
+        && request.get("client_id") == "client-0";
+    is_deleted.then(|| answer(401, &json!({"error": "invalid_client"})))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_registers_again_after_the_issuer_has_deleted_the_client() {
+    let (site, service) = (
+        Site::start().await,
+        Service::start(deletes_client::<2>).await,
+    );
+    service.log_in(&site, DISCOVER).await.unwrap();
+    assert_eq!(
+        site.run(&["provider", "rotate", "p", "--wait"]).code,
+        Some(1)
+    );
+
+    service.log_in(&site, "").await.unwrap();
+
+    assert_eq!(
+        service.received("/authorize", "client_id"),
+        ["client-0", "client-1"]
+    );
+    site.done(&["provider", "rotate", "p", "--wait"]);
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connector_registers_again_once_after_the_issuer_has_deleted_the_client() {
+    let app = App {
+        site: Site::start().await,
+        service: Service::start(deletes_client::<2>).await,
+    };
+    app.done(&format!("connector create calendar {DISCOVER}"));
+    app.connect("ann").await;
+    app.connect("bob").await;
+    let refused = app.run("connector rotate calendar --user ann");
+    assert!(refused.out.contains("has to log in again"), "{refused:#?}");
+
+    for user in ["ann", "bob"] {
+        app.connect(user).await;
+        app.done(&format!("connector rotate calendar --user {user}"));
+    }
+
+    assert_eq!(app.service.requests("/register").len(), 2);
+    app.site.stop().await;
 }

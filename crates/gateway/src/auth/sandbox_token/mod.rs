@@ -330,6 +330,7 @@ mod tests {
 
     fn sandbox(id: u128) -> Sandbox {
         Sandbox {
+            allowed_hosts: Default::default(),
             id: SandboxId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("s{id}")).unwrap(),

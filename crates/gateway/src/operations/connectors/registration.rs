@@ -98,10 +98,7 @@ impl Operations {
 
 /// Whether a mint has failed because the issuer does not know the connector's dynamic client.
 fn is_client_refused(state: &State, connector: &Provider, user: &UserId) -> bool {
-    let is_dynamic = state
-        .sole_credential(connector)
-        .is_some_and(|template| state.has_dynamic_client(template));
-    if !is_dynamic || !state.has(Feature::PendingAmendments) {
+    if !state.has_dynamic_client(connector.id) || !state.has(Feature::PendingAmendments) {
         return false;
     }
 

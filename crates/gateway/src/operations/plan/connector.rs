@@ -13,6 +13,7 @@ use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
+use super::grant::contested_secrets;
 use super::grant::{has_refresh_token, is_accepted};
 use super::normalize::{Removals, Unchanged};
 use super::refresh::PlannedRefresh;
@@ -146,6 +147,7 @@ impl Planner<'_> {
         };
 
         let mut new_client = None;
+        let mut withdraws = false;
         if let Some(new) = refreshes.first() {
             let template = self.state.credentials.get(&new.id);
             let Some((template, old)) = template.and_then(|t| Some((t, t.refresh.as_ref()?)))
@@ -156,10 +158,13 @@ impl Planner<'_> {
                 ));
             };
 
-            let changed = self.compare(old, new, changes);
+            let mut changed = self.compare(old, new, changes);
             let is_same = old.config.has_client_of(&new.plan.config)
                 && old.config.following(&new.plan.config).material == old.config.material;
-            if !changed.is_empty() || !is_same {
+            let is_stored = is_same && changed.is_empty();
+            withdraws = is_stored && self.withdraws(template, new, changes);
+            if withdraws || !is_stored {
+                changed.extend(contested_secrets(template, new));
                 new_client = Some((template, new, changed));
             }
         }
@@ -195,7 +200,7 @@ impl Planner<'_> {
 
         let rollout = if change.is_registration {
             Rollout::Registered
-        } else if testers.is_empty() {
+        } else if withdraws || testers.is_empty() {
             Rollout::Untested
         } else {
             Rollout::TestedBy(
@@ -303,6 +308,7 @@ impl Planner<'_> {
             removed: earlier.cloned().collect::<BTreeSet<_>>(),
             expires_at: None,
             retries: false,
+            withdraws: false,
         };
 
         command

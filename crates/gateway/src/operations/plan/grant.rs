@@ -137,7 +137,9 @@ impl Planner<'_> {
         if let Some(asked) = self.repeated_amendment(credential, new)? {
             return Ok(Some(asked));
         }
-        if old.pending().is_some() {
+
+        let withdraws = is_same_request && self.withdraws(credential, new, changes);
+        if old.pending().is_some() && !withdraws {
             let fate = if is_same_request {
                 "is still pending, and applies if it mints"
             } else {
@@ -165,11 +167,44 @@ impl Planner<'_> {
             && !is_complete
             && self.state.has(Feature::GrantTrials);
         if keeps_grant || is_timing {
-            command.refreshes.push(self.amend(old, new, secrets)?);
+            let amend = AmendRefresh {
+                withdraws,
+                ..self.amend(old, new, secrets)?
+            };
+            command
+                .refreshes
+                .push(Command::AmendRefresh(Box::new(amend)));
         } else {
             self.replace(provider, Some(old), new, command)?;
         }
         Ok(None)
+    }
+
+    /// Whether a request for the stored material takes a pending amendment back, which then counts as a change.
+    ///
+    /// It does if it names a secret that the amendment would replace, or if it is a declaration of another configuration.
+    pub(super) fn withdraws(
+        &self,
+        credential: &Credential,
+        new: &PlannedRefresh,
+        changes: &mut Changes,
+    ) -> bool {
+        let config = &new.plan.config;
+        let is_declared_otherwise = self.intent.omitted == Omitted::Removed
+            && credential
+                .amendments()
+                .iter()
+                .any(|amendment| amendment.config.with_timing_of(config) != *config);
+
+        let withdraws = is_declared_otherwise || !contested_secrets(credential, new).is_empty();
+        if withdraws {
+            changes.add(
+                format!("refresh.{}.pending_change", new.id.key),
+                "(pending)",
+                "",
+            );
+        }
+        withdraws
     }
 
     /// The position of the newest pending amendment, if it has the planned configuration and secrets.
@@ -205,7 +240,7 @@ impl Planner<'_> {
         old: &Refresh,
         new: &PlannedRefresh,
         mut changed: BTreeSet<String>,
-    ) -> Result<Command, Error> {
+    ) -> Result<AmendRefresh, Error> {
         let mut material = new.plan.secrets.clone();
         material.retain(|name, _| changed.contains(name));
         changed.retain(|name| !material.contains_key(name));
@@ -215,7 +250,7 @@ impl Planner<'_> {
             Token::Stored | Token::Spent => None,
             Token::Kept | Token::New => new.plan.expires_at.map(Into::into),
         };
-        Ok(Command::AmendRefresh(Box::new(AmendRefresh {
+        Ok(AmendRefresh {
             credential: new.id.clone(),
             based_on: old.revision(),
             config: new.plan.config.clone(),
@@ -223,7 +258,8 @@ impl Planner<'_> {
             removed: changed,
             expires_at,
             retries: new.token == Token::Stored,
-        })))
+            withdraws: false,
+        })
     }
 
     fn replace(
@@ -456,4 +492,15 @@ pub(super) fn moved(names: &str) -> Error {
         "the stored {names} would go to another endpoint, so nothing was changed; leave the strategy and the endpoints as they are, or give new secret material with them"
     );
     error::new(Reason::FailedPrecondition, message)
+}
+
+/// The secrets that a request gives, and that a pending amendment would replace or remove.
+pub(super) fn contested_secrets(credential: &Credential, new: &PlannedRefresh) -> BTreeSet<String> {
+    credential
+        .amendments()
+        .iter()
+        .flat_map(|amendment| amendment.material.keys().chain(&amendment.removed))
+        .filter(|name| new.plan.secrets.contains_key(*name) && !new.kept.contains(*name))
+        .cloned()
+        .collect()
 }

@@ -56,6 +56,7 @@ const FIELDS: &[(&str, Meaning)] = &[
     ("refresh.*.refresh_before_ms", Meaning::Neutral),
     ("refresh.*.not_before_ms", Meaning::Neutral),
     ("refresh.*.replay*", Meaning::Neutral),
+    ("refresh.*.pending_change", Meaning::Neutral),
     ("refresh.*.max_lifetime_ms", Meaning::Limit),
     ("refresh.*.scopes", Meaning::Selection),
     ("refresh.*.*", Meaning::Opaque),

@@ -213,6 +213,9 @@ pub(crate) fn refresh(
     if needs_login && config.strategy == Strategy::OAuth2RefreshToken {
         remedy.push_str(&format!(" (`evermint provider login {provider}`)"));
     }
+    if refresh.pending().is_some() && !remedy.is_empty() {
+        remedy.push_str("; a change is pending, and applies when it has minted");
+    }
     let owner = state.providers.get(&credential.id.provider);
     let mut status = v1::RefreshStatus {
         workspace: credential.workspace.to_string(),
