@@ -21,6 +21,12 @@ for (const listener of process.listeners("warning").filter(({ name }) => name ==
   process.on("warning", (warning) => warning.code === "UNDICI-EHPA" || listener(warning));
 }
 
+// A worker thread warns before it loads this module, through the main thread.
+process.on("worker", (worker) => {
+  const push = worker.stderr.push.bind(worker.stderr);
+  worker.stderr.push = (text, encoding) => push(/^\(node:\d+\) \[UNDICI-EHPA\]/.test(text) ? "" : text, encoding);
+});
+
 /** Returns the URL of the proxy for a host, or null for a direct connection. */
 function proxyFor(host) {
   const proxy = process.env.https_proxy || process.env.HTTPS_PROXY || "";
