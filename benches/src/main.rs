@@ -13,6 +13,7 @@ mod deletions;
 mod failover;
 mod http_reads;
 mod import;
+mod isolation;
 mod keyless;
 mod measure;
 mod mints;
@@ -126,8 +127,10 @@ enum Which {
     Deletions,
     /// Calls through the agent, beside calls to the API itself and through a bare proxy; what rules and records add; its memory with large bodies.
     Calls,
-    /// One agent for 1,000 and 10,000 sandboxes, beside an agent for one; what --isolate adds to a start.
+    /// One agent for 1,000 and 10,000 sandboxes, beside an agent for one.
     SharedAgent,
+    /// What --isolate adds to the start and to the whole run of a command, in projects with up to 100,000 files.
+    Isolation,
     /// Reads and writes, beside those of the program `--baseline`.
     Baseline,
 }
@@ -155,6 +158,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let repeated = (Duration::from_secs(args.seconds), args.rounds);
     if wanted(Which::SharedAgent) {
         shared_agent::run(repeated.0, repeated.1).await?;
+    }
+    if wanted(Which::Isolation) {
+        isolation::run().await?;
     }
     if wanted(Which::Calls) {
         calls::run(repeated.0, repeated.1).await?;

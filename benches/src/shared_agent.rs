@@ -1,4 +1,4 @@
-//! One agent for many sandboxes beside an agent for one, and the start of an isolated command beside a plain one.
+//! One agent for many sandboxes beside an agent for one.
 
 use std::net::SocketAddr;
 use std::process::Command;
@@ -17,7 +17,7 @@ use tokio::time::sleep;
 
 use crate::calls::{Http, TOKEN, client};
 use crate::cluster::{Cluster, evermint, free};
-use crate::measure::{Sample, closed_loop, median, ms, quantile, say};
+use crate::measure::{Sample, closed_loop, median, ms, say};
 use crate::process::Process;
 
 /// Sandboxes that call at a time.
@@ -26,7 +26,6 @@ const CALLERS: usize = 16;
 const SETTLE: Duration = Duration::from_secs(3);
 /// Each watch has one message in this time.
 const HEARTBEAT: Duration = Duration::from_secs(15);
-const STARTS: usize = 15;
 
 pub(crate) async fn run(step: Duration, rounds: usize) -> Result<()> {
     let api = Api::checking(Arc::new(|_| async { Ok(()) }.boxed())).await;
@@ -48,7 +47,6 @@ pub(crate) async fn run(step: Duration, rounds: usize) -> Result<()> {
     )?)?;
     let id = login["client_id"].as_str().context("a client id")?;
     let mut secrets = create(&cluster, 0..CALLERS).await?;
-    starts(&cluster)?;
     let (_single, single) = serve(&cluster, "--sandbox task-0", &secrets[0]).await?;
     let options = format!("--all-sandboxes --client-id {id} --client-secret-file secret");
     let (process, shared) = serve(&cluster, &options, &secrets[0]).await?;
@@ -91,26 +89,7 @@ pub(crate) async fn run(step: Duration, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-fn starts(cluster: &Cluster) -> Result<()> {
-    let mut times = [Vec::new(), Vec::new()];
-    for _ in 0..STARTS {
-        for (option, times) in ["", "--isolate"].iter().zip(&mut times) {
-            let began = Instant::now();
-            done(
-                cluster,
-                &format!("agent run --sandbox task-0 {option} -- true"),
-            )?;
-            times.push(began.elapsed());
-        }
-    }
-    let [plain, isolated] = times.map(|mut times| ms(quantile(&mut times, 0.5)));
-    say(format_args!(
-        "\n`agent run -- true` takes {plain}, and {isolated} with --isolate (goal: at most 100 ms more)"
-    ));
-    Ok(())
-}
-
-fn command(cluster: &Cluster, line: &str) -> Result<Command> {
+pub(crate) fn command(cluster: &Cluster, line: &str) -> Result<Command> {
     let mut command = evermint()?;
     command
         .current_dir(cluster.dir())
@@ -119,7 +98,7 @@ fn command(cluster: &Cluster, line: &str) -> Result<Command> {
     Ok(command)
 }
 
-fn done(cluster: &Cluster, line: &str) -> Result<Vec<u8>> {
+pub(crate) fn done(cluster: &Cluster, line: &str) -> Result<Vec<u8>> {
     let output = command(cluster, line)?.output()?;
     ensure!(
         output.status.success(),

@@ -13,6 +13,7 @@ pub mod former;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use anyhow::{Context, Result};
 use evermint_core::proxy::ProxyRule;
@@ -603,9 +604,13 @@ pub fn describe(arg: clap::Arg) -> clap::Arg {
     if !NAMES.contains(&name.as_str()) {
         return arg;
     }
-    let defaults = toml::Table::try_from(Settings::default()).unwrap_or_default();
+
+    // This runs for several hundred options whenever the program starts.
+    static DEFAULTS: LazyLock<toml::Table> =
+        LazyLock::new(|| toml::Table::try_from(Settings::default()).unwrap_or_default());
+
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
-    let default = match defaults.get(&name) {
+    let default = match DEFAULTS.get(&name) {
         None => String::new(),
         Some(toml::Value::Array(_)) => " [default: none]".to_owned(),
         Some(toml::Value::String(text)) => format!(" [default: {text}]"),
