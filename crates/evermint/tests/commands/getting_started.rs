@@ -1,12 +1,13 @@
 //! Runs the commands of docs/getting-started.md as they are written. The environment sets free ports,
 //! and the test issuer in place of Google's token endpoint. Those that call a model are left to `test_manual.py`.
 
-use std::process::Stdio;
+mod personal;
 
 use evermint_issuer::{Config, Issuer};
 use evermint_ports::free_port;
+use personal::User;
 
-use crate::docs::{Serving, shell};
+use crate::docs::shell;
 use crate::site::ran;
 
 const PAGE: &str = include_str!("../../../../docs/getting-started.md");
@@ -24,13 +25,15 @@ async fn the_first_steps_lead_to_a_live_token() {
         .handle()
         .service_account("robot@example.test")
         .unwrap();
-    let dir = tempfile::tempdir().unwrap();
+    let user = User::new();
+    let dir = &user.home;
     let key = account.key_file("https://oauth2.googleapis.com");
     std::fs::write(dir.path().join("sa.json"), key.to_string()).unwrap();
     let api = format!("127.0.0.1:{}", free_port());
     let environment = [
         ("EVERMINT_API_LISTEN", api.clone()),
         ("EVERMINT_PEER_LISTEN", "127.0.0.1:0".to_owned()),
+        ("EVERMINT_ADMIN_LISTEN", "127.0.0.1:0".to_owned()),
         ("HOME", dir.path().display().to_string()),
         ("XDG_CONFIG_HOME", String::new()),
         ("EVERMINT_ISSUERS_ALLOW_LOOPBACK", "true".to_owned()),
@@ -40,31 +43,11 @@ async fn the_first_steps_lead_to_a_live_token() {
         ),
     ];
 
-    let blocks = blocks();
-    let (start, steps) = blocks.split_first().expect("the page has commands");
-    let (prepare, serve) = start.trim().rsplit_once('\n').expect("more commands");
-    assert!(serve.starts_with("evermint serve "), "{serve}");
-    let made = ran(shell(dir.path(), &environment).args(["-ec", prepare]), "");
-    assert_eq!(made.code, Some(0), "{made:#?}");
-    let log = std::fs::File::create(dir.path().join("log")).unwrap();
-    let serving = shell(dir.path(), &environment)
-        // The shell becomes the replica, so that it can be stopped.
-        .args(["-ec", &format!("cd .evermint; exec {serve}")])
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        .spawn();
-    let _serving = Serving(serving.unwrap());
-    let context = format!("evermint context set local --gateway http://{api}");
-    let wait = format!("{context}; timeout 60 sh -c 'until evermint health; do sleep 0.2; done'");
-    let ready = ran(shell(dir.path(), &environment).args(["-c", &wait]), "");
-    assert_eq!(ready.code, Some(0), "{ready:#?}");
-
-    let steps = steps
+    let steps = blocks()
         .concat()
         .replace("evermint agent run", ": evermint agent run");
     let done = ran(shell(dir.path(), &environment).args(["-exc", &steps]), "");
-    let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
+    let log = std::fs::read_to_string(dir.path().join(".evermint/replica.log")).unwrap();
     assert_eq!(done.code, Some(0), "{done:#?}\n{log}");
     for words in ["provider my-vertex created", "fresh"] {
         assert!(done.out.contains(words), "{words}: {done:#?}\n{log}");

@@ -151,9 +151,10 @@ impl Program {
 async fn the_commands_of_the_readme_end_with_the_answer_of_claude() {
     let operator = Operator::start().await;
     operator.site.write("agent.py", AGENT_PY);
-    // `cargo test` needs no bubblewrap; `test_manual.py` runs the example unchanged.
+    // The site has its own replica, and `cargo test` needs no bubblewrap. `.ci/run` also runs the example unchanged.
     let commands = blocks(README, "Example: Vertex AI")
         .concat()
+        .replace("evermint up\n", "")
         .replace("--isolate ", "")
         .replace("$HOME/", "");
     let model = commands.split("--model ").nth(1).unwrap();
