@@ -9,7 +9,6 @@
 //!   send it to any number of readers without encoding it again.
 //! * Messages of `evermint.v1` can be written as JSON: dates and enum values as text, and no secrets.
 //! * `Method` names the method that takes a request.
-//! * Unary methods of `evermint.v1` share one instance of tonic's framing (`src/unary.rs`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -72,32 +71,8 @@ fn public(root: &Path, out: &Path) -> Result<()> {
 
     let builder = json(&pool, tonic_prost_build::configure());
     generate(&pool, compiler.file_descriptor_set(), builder, out)?;
-    share_framing(&out.join("evermint.v1.rs"))?;
     fs::write(out.join("evermint.v1.methods.rs"), methods(&pool)?)?;
     encoded_bundles(&pool, compiler.file_descriptor_set(), &out.join("encoded"))
-}
-
-/// Makes the unary methods of a generated file use `crate::unary`. A method of another form stays as it is.
-fn share_framing(file: &Path) -> Result<()> {
-    const CODEC: &str = "let codec = tonic_prost::ProstCodec::default();";
-    const CLIENT: &str = "self.inner.unary(req, path, codec)";
-    const SERVER: &str = "grpc.unary(method, req)";
-
-    let generated = fs::read_to_string(file)?;
-    let mut methods = generated.split(CODEC);
-    let mut code = methods.next().unwrap_or_default().to_owned();
-    for method in methods {
-        if method.contains(CLIENT) {
-            code += &method.replace(CLIENT, "crate::unary::call(&mut self.inner, req, path)");
-        } else if method.contains(SERVER) {
-            code += "let (codec, method) = (crate::unary::Encoded, crate::unary::Handler::new(method));";
-            code += method;
-        } else {
-            code += CODEC;
-            code += method;
-        }
-    }
-    Ok(fs::write(file, code)?)
 }
 
 /// The protocol between replicas.

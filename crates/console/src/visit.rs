@@ -16,6 +16,7 @@ use evermint_proto::{Method, v1};
 use evermint_report::page::{Cell, Page, Tone};
 use tonic::client::Grpc;
 use tonic::{Code, Request, Status};
+use tonic_prost::ProstCodec;
 
 use crate::html::sheet::Sheet;
 use crate::html::{Frame, Section, clock, html, link, link_in};
@@ -183,7 +184,9 @@ pub(crate) async fn call<M: Method>(api: LocalChannel, request: M) -> Result<M::
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unknown(error.to_string()))?;
     let path = PathAndQuery::from_static(M::PATH);
-    let response = evermint_proto::unary::call(&mut grpc, Request::new(request), path).await?;
+    let response = grpc
+        .unary(Request::new(request), path, ProstCodec::default())
+        .await?;
     Ok(response.into_inner())
 }
 

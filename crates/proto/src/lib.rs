@@ -4,7 +4,6 @@
 //! Secrets in messages are `…` in `{:?}`, and are left out of JSON.
 
 pub mod json;
-pub mod unary;
 
 /// Keys of gRPC metadata, which `common.proto` describes.
 pub mod metadata {

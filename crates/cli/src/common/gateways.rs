@@ -23,6 +23,7 @@ use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
+use tonic_prost::ProstCodec;
 use tonic_types::StatusExt as _;
 
 use crate::common::out::OutputFormat;
@@ -452,7 +453,8 @@ async fn unary<M: Method>(
     let ready = grpc.ready().await;
     ready.map_err(|error| Status::unknown(error.to_string()))?;
     let path = PathAndQuery::from_static(M::PATH);
-    evermint_proto::unary::call(&mut grpc, Request::new(request), path).await
+    grpc.unary(Request::new(request), path, ProstCodec::default())
+        .await
 }
 
 fn gateway(url: &str, args: &ClientArgs) -> Result<Gateway> {

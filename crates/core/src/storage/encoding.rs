@@ -12,17 +12,40 @@
 
 use std::io;
 
-use rmp_serde::Serializer;
 use rmp_serde::config::BytesMode;
+use rmp_serde::decode::Error as DecodeError;
+use rmp_serde::{Deserializer, Serializer};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::reader::Reader;
+/// How deeply arrays and maps may be nested, so that damaged data cannot overflow the stack.
+const DEPTH_MAX: usize = 128;
 
 /// The bytes are not a value of the expected type.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot be read: {0}")]
-pub struct Unreadable(pub(super) Box<str>);
+pub struct Unreadable(Box<str>);
+
+impl Unreadable {
+    /// Describes `error` without the offending value, which may be a secret.
+    fn without_value(error: &DecodeError) -> Self {
+        let text = match error {
+            // serde writes, for example: invalid type: string "…", expected u8
+            DecodeError::Syntax(message)
+                if message.starts_with("invalid type: ")
+                    || message.starts_with("invalid value: ") =>
+            {
+                let expected = message
+                    .rsplit_once(", expected ")
+                    .map_or("another value", |(_, expected)| expected);
+                format!("expected {expected}")
+            }
+            DecodeError::DepthLimitExceeded => "expected less nesting".to_owned(),
+            other => other.to_string(),
+        };
+        Self(text.into())
+    }
+}
 
 /// Implements the conversions for `#[serde(try_from = "String", into = "String")]` with `FromStr` and `Display`.
 #[macro_export]
@@ -72,7 +95,9 @@ pub fn encoded_len<T: Serialize>(value: &T) -> usize {
 /// # Errors
 /// [`Unreadable`] says what does not fit; it never repeats a value.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Unreadable> {
-    T::deserialize(&mut Reader::new(bytes))
+    let mut deserializer = Deserializer::from_read_ref(bytes);
+    deserializer.set_max_depth(DEPTH_MAX);
+    T::deserialize(&mut deserializer).map_err(|error| Unreadable::without_value(&error))
 }
 
 fn write<T: Serialize>(to: Sink<'_>, value: &T) {
@@ -111,8 +136,12 @@ impl io::Write for Sink<'_> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
+    use std::net::IpAddr;
 
+    use proptest::collection::{btree_map, vec};
+    use proptest::prelude::*;
     use serde::Deserialize;
+    use serde::de::IgnoredAny;
 
     use super::*;
 
@@ -161,5 +190,76 @@ mod tests {
             bytes: bytes.clone(),
         });
         assert!(encoded.windows(256).any(|part| part == bytes));
+    }
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    struct Empty;
+
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+    enum Shape {
+        Unit,
+        Empty(Empty, ()),
+        Numbers(u64, i64, u128, bool),
+        Bytes(Vec<u8>, [u8; 4], Vec<Option<u8>>, Vec<bool>),
+        Fields {
+            text: Option<String>,
+            address: IpAddr,
+        },
+        List(Vec<Shape>),
+        Map(BTreeMap<u16, Shape>),
+    }
+
+    fn shapes() -> impl Strategy<Value = Shape> {
+        let numbers = (any::<(u64, i64, u128, bool)>(), 0..64_u32);
+        let leaf = prop_oneof![
+            Just(Shape::Unit),
+            Just(Shape::Empty(Empty, ())),
+            numbers.prop_map(|((a, b, c, d), by)| Shape::Numbers(a >> by, b >> by, c, d)),
+            (
+                vec(any::<u8>(), 0..300),
+                any::<([u8; 4], Vec<Option<u8>>, Vec<bool>)>()
+            )
+                .prop_map(|(a, (b, c, d))| Shape::Bytes(a, b, c, d)),
+            any::<(Option<String>, IpAddr)>()
+                .prop_map(|(text, address)| Shape::Fields { text, address }),
+        ];
+        leaf.prop_recursive(2, 30, 20, |inner| {
+            prop_oneof![
+                vec(inner.clone(), 0..20).prop_map(Shape::List),
+                btree_map(any::<u16>(), inner, 0..20).prop_map(Shape::Map),
+            ]
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn every_shape_is_read_back_unless_it_is_truncated(shape in shapes(), at: usize) {
+            let bytes = encode(&shape);
+            prop_assert_eq!(decode(&bytes), Ok(shape));
+            prop_assert!(decode::<IgnoredAny>(&bytes).is_ok());
+            let at = at % bytes.len();
+            prop_assert!(decode::<Shape>(&bytes[..at]).is_err());
+        }
+    }
+
+    #[test]
+    fn lengths_of_two_and_four_bytes_are_read() {
+        for len in [300, 70_000] {
+            let map: BTreeMap<usize, ()> = (0..len).map(|n| (n, ())).collect();
+            let value = ("a".repeat(len), vec![200_u8; len], vec![1_u16; len], map);
+            assert!(decode(&encode(&value)) == Ok(value));
+        }
+    }
+
+    #[test]
+    fn deep_nesting_is_refused() {
+        let error = decode::<IgnoredAny>(&vec![0x91; 100_000]).unwrap_err();
+        assert!(error.to_string().contains("nesting"));
+    }
+
+    #[test]
+    fn an_error_repeats_no_value() {
+        let error = decode::<u8>(&encode(&"hunter2")).unwrap_err();
+        assert_eq!(error.to_string(), "cannot be read: expected u8");
     }
 }

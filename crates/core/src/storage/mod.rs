@@ -2,6 +2,5 @@
 
 pub mod encoding;
 pub mod legacy_causes;
-mod reader;
 pub mod record;
 pub mod version;

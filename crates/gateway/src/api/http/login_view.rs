@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use askama::Template;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use evermint_core::id::Name;
@@ -21,6 +22,45 @@ const STYLE: &str = include_str!("login_view.css");
 const POLICY: &str =
     "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'; base-uri 'none'";
 
+#[derive(Template)]
+#[template(path = "login.html")]
+struct Page<'a> {
+    app: Option<&'a App>,
+    title: &'a str,
+    content: Content<'a>,
+}
+
+impl Page<'_> {
+    fn connect_url(&self) -> Option<&Url> {
+        self.app?.connect_url.as_ref()
+    }
+}
+
+enum Content<'a> {
+    Start {
+        name: &'a str,
+        service: &'a str,
+        scopes: Vec<Scope<'a>>,
+        time_left: String,
+    },
+    Confirmation {
+        name: &'a str,
+        code: &'a str,
+        time_left: String,
+    },
+    Failure {
+        summary: &'a str,
+        detail: Option<String>,
+    },
+    Busy,
+    TitleOnly,
+}
+
+struct Scope<'a> {
+    id: &'a str,
+    meaning: Option<&'a str>,
+}
+
 /// Writes the pages of one login.
 #[derive(Default)]
 pub(super) struct View {
@@ -29,57 +69,38 @@ pub(super) struct View {
 
 impl View {
     pub(super) fn start(&self, invitation: &Invitation) -> Response {
-        let (name, service) = (
-            self.name_or(&invitation.target),
-            escaped(&invitation.service),
-        );
-        let scopes: String = invitation
-            .scopes
-            .iter()
-            .map(|scope| scope_item(scope))
-            .collect();
-        let scopes = if scopes.is_empty() {
-            scopes
-        } else {
-            format!("<p>It asks for these permissions:</p><ul>{scopes}</ul>")
+        let content = Content::Start {
+            name: self.name_or(&invitation.target),
+            service: &invitation.service,
+            scopes: invitation
+                .scopes
+                .iter()
+                .map(|id| Scope {
+                    id,
+                    meaning: meaning_of(id),
+                })
+                .collect(),
+            time_left: minutes(invitation.time_left),
         };
-        let body = format!(
-            "<p><b><bdi>{name}</bdi></b> wants to use your account at <b>{service}</b>. You log in there, and decide.</p>{scopes}\
-             <form method=\"post\"><button class=\"main\">Continue</button></form>{}\
-             <p><small>This link works once, and expires in {}. If you did not ask for it, close this page.</small></p>",
-            self.way_home(),
-            minutes(invitation.time_left),
-        );
-        self.page(StatusCode::OK, "Connect your account", &body)
+        self.page(StatusCode::OK, "Connect your account", content)
     }
 
     pub(super) fn confirmation(&self, target: &Name, text: &str, time_left: Duration) -> Response {
-        let body = format!(
-            "<p>To connect your account to <b><bdi>{}</bdi></b>, enter this confirmation where you asked for the link.</p>\
-             <code id=\"confirmation\">{text}</code>\
-             <p>Do it now: it expires in {}, and at many services much sooner.</p>\
-             <p>If somebody else sent you the link, close this page. Whoever gets the confirmation from you can use your account.</p>{}",
-            self.name_or(target),
-            minutes(time_left),
-            self.way_home(),
-        );
-        self.page(StatusCode::OK, "One more step", &body)
+        let content = Content::Confirmation {
+            name: self.name_or(target),
+            code: text,
+            time_left: minutes(time_left),
+        };
+        self.page(StatusCode::OK, "One more step", content)
     }
 
     /// `code` is the issuer's error.
     pub(super) fn denied(&self, code: Option<&str>) -> Response {
-        let code = code.map(|code| {
-            format!(
-                "<p><small>The service answered {}.</small></p>",
-                escaped(code)
-            )
-        });
-        let body = format!(
-            "<p>The login was cancelled or refused.</p>{}{}",
-            self.ways_on(),
-            code.unwrap_or_default()
-        );
-        self.page(StatusCode::FORBIDDEN, "Nothing was connected", &body)
+        let content = Content::Failure {
+            summary: "The request for access was cancelled or declined.",
+            detail: code.map(|code| format!("The service responded with {code}")),
+        };
+        self.page(StatusCode::FORBIDDEN, "Nothing was connected", content)
     }
 
     pub(super) fn failed(&self, error: &Error) -> Response {
@@ -87,34 +108,35 @@ impl View {
             Code::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             _ => StatusCode::BAD_REQUEST,
         };
+
         // The browser's back button also leads to a used link.
-        let (title, text) = match error.reason {
+        let (title, summary) = match error.reason {
             Reason::LinkInvalid => (
                 "This link no longer works",
                 "If you have already connected your account, it stays connected. Otherwise, start again.",
             ),
-            _ => ("Nothing was connected", "The login did not succeed."),
+            _ => (
+                "Nothing was connected",
+                "Something went wrong while connecting your account.",
+            ),
         };
-        let mut detail = escaped(&error.message);
+
+        let mut detail = error.message.to_string();
         if let Some(first) = detail.get_mut(..1) {
             first.make_ascii_uppercase();
         }
         self.page(
             status,
             title,
-            &format!(
-                "<p>{text}</p>{}<p><small>{detail}.</small></p>",
-                self.ways_on()
-            ),
+            Content::Failure {
+                summary,
+                detail: Some(detail),
+            },
         )
     }
 
     pub(super) fn busy(&self) -> Response {
-        let body = format!(
-            "<p>The server is busy. This page reloads by itself.</p>{}",
-            self.way_home()
-        );
-        let mut response = self.page(StatusCode::SERVICE_UNAVAILABLE, "One moment", &body);
+        let mut response = self.page(StatusCode::SERVICE_UNAVAILABLE, "One moment", Content::Busy);
         for name in [header::REFRESH, header::RETRY_AFTER] {
             response
                 .headers_mut()
@@ -132,59 +154,21 @@ impl View {
     }
 
     pub(super) fn notice(&self, status: StatusCode, title: &'static str) -> Response {
-        self.page(status, title, "")
+        self.page(status, title, Content::TitleOnly)
     }
 
-    fn name_or(&self, target: &Name) -> String {
-        escaped(self.app.as_ref().map_or(target.as_str(), |app| &app.name))
+    fn name_or<'a>(&'a self, target: &'a Name) -> &'a str {
+        self.app.as_ref().map_or(target.as_str(), |app| &app.name)
     }
 
-    fn way_home(&self) -> String {
-        let home = self
-            .app
-            .as_ref()
-            .and_then(|app| Some((app.home.as_ref()?, &app.name)));
-        let link = home.map(|(url, name)| {
-            format!(
-                "<a href=\"{}\">Back to <bdi>{}</bdi></a>",
-                escaped(url.as_str()),
-                escaped(name)
-            )
-        });
-        link.unwrap_or_default()
-    }
+    fn page(&self, status: StatusCode, title: &'static str, content: Content<'_>) -> Response {
+        let page = Page {
+            app: self.app.as_ref(),
+            title,
+            content,
+        };
+        let html = page.render().expect("the template only formats strings");
 
-    /// What a user can do after a failure.
-    fn ways_on(&self) -> String {
-        match (
-            self.app.as_ref().and_then(|app| app.connect_url.as_ref()),
-            self.way_home(),
-        ) {
-            (Some(url), home) => format!(
-                "<a class=\"main\" href=\"{}\">Start again</a>{home}",
-                escaped(url.as_str())
-            ),
-            (None, home) if home.is_empty() => {
-                "<p>You get a new link where you got this one.</p>".to_owned()
-            }
-            (None, home) => home,
-        }
-    }
-
-    /// `title` and `body` are HTML.
-    fn page(&self, status: StatusCode, title: &'static str, body: &str) -> Response {
-        let name = self.app.as_ref().map(|app| escaped(&app.name));
-        let named = name.map(|name| {
-            (
-                format!(" · {name}"),
-                format!("<header><bdi>{name}</bdi></header>"),
-            )
-        });
-        let (suffix, banner) = named.unwrap_or_default();
-        let html = format!(
-            "<!doctype html><html lang=\"en\"><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\
-             <title>{title}{suffix}</title><style>{STYLE}</style><main>{banner}<h1>{title}</h1>{body}</main></html>"
-        );
         let kind = HeaderValue::from_static("text/html; charset=utf-8");
         let mut response = response::secret(status, kind, Secret::from(html));
         for (name, value) in [
@@ -203,8 +187,8 @@ impl View {
 }
 
 /// A scope that is a URL has its meaning at the end.
-fn scope_item(scope: &str) -> String {
-    let meaning = match scope {
+fn meaning_of(scope: &str) -> Option<&str> {
+    match scope {
         "openid" => Some("Know who you are"),
         "email" => Some("See your email address"),
         "profile" => Some("See your basic profile"),
@@ -216,14 +200,6 @@ fn scope_item(scope: &str) -> String {
             .rsplit('/')
             .next()
             .filter(|_| scope.contains("://")),
-    };
-    match meaning {
-        Some(meaning) => format!(
-            "<li>{} <small>{}</small></li>",
-            escaped(meaning),
-            escaped(scope)
-        ),
-        None => format!("<li>{}</li>", escaped(scope)),
     }
 }
 
@@ -233,11 +209,4 @@ fn minutes(time: Duration) -> String {
         1 => "a minute".to_owned(),
         minutes => format!("{minutes} minutes"),
     }
-}
-
-fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
 }

@@ -50,7 +50,7 @@ async fn a_preview_does_not_use_a_link_up_and_a_browser_is_redirected_at_once() 
             .text()
             .await
             .unwrap();
-        for shown in ["&lt;Acme&gt;", "issuer.example", "<li>read", "10 minutes"] {
+        for shown in ["&#60;Acme&#62;", "issuer.example", "<li>read", "10 minutes"] {
             assert!(
                 page.contains(shown) && !page.contains("ann@"),
                 "{agent}: {page}"
@@ -85,7 +85,7 @@ async fn the_button_of_the_start_page_works_twice_and_only_in_one_browser() {
     let link = link["url"].as_str().unwrap();
     let page = Browser::default().get(&w.harness, link).await;
     assert!(
-        page.text.contains("<li>&lt;i&gt;") && !page.text.contains("<Acme"),
+        page.text.contains("<li>&#60;i&#62;") && !page.text.contains("<Acme"),
         "{}",
         page.text
     );
@@ -127,7 +127,7 @@ async fn each_ending_leads_back_to_the_app_also_after_the_login_was_removed() {
         let page = browser.get(&w.harness, &url).await.text;
         for shown in [
             words,
-            "&lt;Acme&gt;",
+            "&#60;Acme&#62;",
             "href=\"https://app.example/connect\"",
         ] {
             assert!(page.contains(shown), "{shown}: {page}");

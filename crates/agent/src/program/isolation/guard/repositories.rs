@@ -366,7 +366,8 @@ impl Repositories {
         }
 
         for path in CONFIG_FILES.map(|name| dir.join(name)) {
-            if is_new(&path) && scope.covers(&path) && !(path.is_dir() && !path.is_symlink()) {
+            let is_directory = path.is_dir() && !path.is_symlink();
+            if is_new(&path) && scope.covers(&path) && !is_directory {
                 self.configs.review(&path, scope);
             }
         }
