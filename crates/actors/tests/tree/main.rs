@@ -161,7 +161,9 @@ impl World {
         orders.into_iter().filter_map(|(_, _, rt)| rt).collect()
     }
 
-    fn journal(&self) -> Vec<JournalEntry> {
+    async fn journal(&self) -> Vec<JournalEntry> {
+        // Settled entries are removed in the background. Paused time advances only after such blocking work has finished.
+        tokio::time::sleep(Duration::from_millis(1)).await;
         Journal::open(self.dir.path().join("journal"))
             .unwrap()
             .entries()
@@ -185,7 +187,7 @@ async fn a_credential_is_minted_and_minted_again_before_its_end() {
         .unwrap();
     assert_eq!(token.expose_str(), Some("token-3"));
     assert!(tree.shutdown(Duration::from_secs(60)).await);
-    assert_eq!(w.journal(), []);
+    assert_eq!(w.journal().await, []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -414,7 +416,7 @@ async fn an_actor_that_fails_after_its_shard_was_lost_still_hands_its_answer_in(
     tokio::time::sleep(Duration::from_millis(50)).await;
     w.cluster.cut_off();
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let journalled = w.journal().pop().map(|entry| entry.progress);
+    let journalled = w.journal().await.pop().map(|entry| entry.progress);
     assert!(
         matches!(journalled, Some(Progress::Response(_))),
         "{journalled:?}"

@@ -70,7 +70,7 @@ async fn an_answer_in_the_journal_is_handed_in_after_a_restart() {
     w.generation(&id, 2).await;
     assert_eq!(w.presented(), ["rt-saved"]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
-    assert_eq!(w.journal(), []);
+    assert_eq!(w.journal().await, []);
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,7 +186,7 @@ async fn a_mint_under_way_is_finished_and_what_it_brings_is_revoked() {
     assert_eq!(revoked[0].grant.as_deref(), Some("rt-2"));
     assert_eq!(revoked[0].tokens, ["token-1", "token-2"]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
-    assert_eq!(w.journal(), []);
+    assert_eq!(w.journal().await, []);
 }
 
 #[tokio::test(start_paused = true)]

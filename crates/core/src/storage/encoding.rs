@@ -260,6 +260,12 @@ mod tests {
     #[test]
     fn an_error_repeats_no_value() {
         let error = decode::<u8>(&encode(&"hunter2")).unwrap_err();
-        assert_eq!(error.to_string(), "cannot be read: expected u8");
+        assert_eq!(
+            error.to_string(),
+            "cannot be read: wrong msgpack marker FixStr(7)"
+        );
+
+        let error = decode::<Vec<u16>>(&encode(&"a, expected hunter2")).unwrap_err();
+        assert_eq!(error.to_string(), "cannot be read: expected a sequence");
     }
 }

@@ -293,7 +293,8 @@ mod tests {
             ("https://0/", "unspecified"),
             ("https://10.0.0.1/", "private"),
             ("https://１０.0.0.1/", "private"),
-            ("https://[fd00:ec2::254]/", "private"),
+            ("https://[fd00::1]/", "private"),
+            ("https://[fd00:ec2::254]/", "metadata"),
         ] {
             let error = check(&Config::default(), url).expect_err(url);
             assert!(error.contains(why), "{url}: {error}");

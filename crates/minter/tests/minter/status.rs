@@ -249,7 +249,7 @@ async fn a_response_that_cannot_be_read_is_stored_before_the_credential_is_in_do
 
     // A later process reads it from the disk, also after a change of the data key.
     let keyring = world.cluster.keyring();
-    let (id_of_key, wrapped) = next_data_key(&keyring, &world.cluster.state()).unwrap();
+    let (id_of_key, wrapped) = next_data_key(keyring, &world.cluster.state()).unwrap();
     let changed = world.cluster.apply(Command::AddDataKey(AddDataKey {
         id: id_of_key,
         wrapped,

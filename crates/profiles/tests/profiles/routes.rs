@@ -42,9 +42,17 @@ fn a_route_leads_where_settings_and_model_say() {
     );
     check(
         "openai",
-        &[("OPENAI_BASE_URL", "http://proxy.test")],
+        &[("OPENAI_BASE_URL", "ftp://proxy.test")],
         "gpt",
         Err("https URL"),
+    );
+    // The replica and the agent refuse a route with this mark outside of `routes.allow_http_networks`.
+    let plain = config(&[("OPENAI_BASE_URL", "http://proxy.test")]);
+    assert!(
+        profile("openai")
+            .upstream(&plain, "gpt", None)
+            .unwrap()
+            .is_plain_http
     );
     check(
         "anthropic",

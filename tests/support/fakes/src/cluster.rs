@@ -333,7 +333,7 @@ impl Proposer for FakeCluster {
         // A real proposal never completes without letting other tasks run.
         tokio::task::yield_now().await;
         if !self.is_connected() {
-            return Err(ProposeError::Unavailable("cut off".to_owned()));
+            return Err(ProposeError::Unavailable("no leader".to_owned()));
         }
         let lost = self
             .lock()
@@ -377,7 +377,7 @@ impl StateView for FakeCluster {
 
     async fn read_index(&self) -> Result<Position, ProposeError> {
         if !self.is_connected() {
-            return Err(ProposeError::Unavailable("cut off".to_owned()));
+            return Err(ProposeError::Unavailable("no leader".to_owned()));
         }
         Ok(self.lock().committed.meta.position)
     }

@@ -173,7 +173,7 @@ struct Read {
 }
 
 fn gateway(cluster: &FakeCluster) -> Services {
-    let ports = crate::testing::ports(&cluster);
+    let ports = crate::testing::ports(cluster);
     let shutdown = CancellationToken::new();
     let replica = ReplicaState::new(Arc::clone(&ports.view), ReadLimits::default());
     let operations = Operations::new(ports, Arc::new(replica), Bounds::default(), shutdown);
