@@ -243,7 +243,8 @@ def test_two_installations_are_attached_under_different_names(sandbox):
     run(sandbox, "sandbox attach agent-1 second --variable GITHUB_TOKEN=SECOND_TOKEN")
     get = 'curl --fail --silent --header "authorization: Bearer ${}" https://api.github.com/repos/acme/app'
     sandbox.run("sh", "-c", f"{get.format('GITHUB_TOKEN')} && {get.format('SECOND_TOKEN')}")
-    assert [token for _, token in world.used] == [first, second]
+    # Before its first use, the agent asks GitHub which account each installation belongs to.
+    assert [token for _, token in world.used] == [first, first, second, second]
 
 
 def test_a_sandbox_ends_after_its_ttl_and_its_token_is_revoked(sandbox):
