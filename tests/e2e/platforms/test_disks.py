@@ -155,7 +155,65 @@ def test_a_replica_that_cannot_write_its_journal_gives_up_its_shards(shell):
     replicas.settle()
 
 
-def test_a_replica_that_alone_cannot_reach_an_issuer_gives_up_its_shards(shell):
+@pytest.mark.parametrize("count", [1, 3])
+def test_full_disks_stop_writes_but_not_reads_until_there_is_room(shell, count):
+    for n in range(count):
+        shell.run(f"mkdir d{n}; mount -t tmpfs -o size=32m tmpfs d{n}")
+    replicas, issuer = Replicas(shell, count), Issuer()
+    name = replicas.grant("crm", issuer)
+
+    def write_to_full_disks():
+        # The state store gives up its space when it fails.
+        shell.call("for dir in d[0-9]; do cat /dev/zero >> $dir/filler || true; done")
+        body = {"name": f"p{next(PORTS)}", "type": "generic", "credentials": {"KEY": {"value": "x" * 8000}}}
+        return fetch(replicas.api[0], "/v1/providers", body)[1]
+
+    wait_for("a write is refused with the reason", lambda: "disk is full" in write_to_full_disks())
+    for n in replicas.all:
+        wait_for("it is not healthy", lambda n=n: write_to_full_disks() and fetch(replicas.admin[n], "/healthz")[0] == 503)
+        wait_for("it is ready", lambda n=n: write_to_full_disks() and fetch(replicas.admin[n], "/readyz")[0] == 200)
+        assert "at-crm.1" in fetch(replicas.api[n], f"/v1/token/{name}")[1]
+
+    replicas.stop(0)
+    assert replicas.starts(0), replicas.log(0)
+    assert replicas.serves_newest(name, issuer)
+
+    shell.run("rm d?/filler")
+    replicas.put("afterwards")
+    shell.run(f"evermint provider rotate {name} --wait; evermint provider delete afterwards --wait-erased")
+    assert all(process.poll() is None for process in replicas.processes.values())
+
+
+def test_the_only_complete_replica_stops_and_keeps_its_writes(shell):
+    replicas = Replicas(shell, 3)
+    replicas.stop(1, signal.SIGTERM)
+    replicas.stop(0, signal.SIGTERM)
+    shell.run("cp -a d0 older")
+    assert replicas.starts(0), replicas.log(0)
+    replicas.put("precious")
+    wait_for("it is applied", lambda: replicas.get("providers/precious", at=2))
+    replicas.stop(2, signal.SIGTERM)
+
+    # These two form a majority that has never seen the write.
+    replicas.stop(0)
+    shell.run("rm -r d0; mv older d0")
+    replicas.start(1)
+    assert replicas.starts(0), replicas.log(0)
+    for n in range(10):
+        replicas.put(f"later-{n}")
+
+    assert not replicas.starts(2)
+    assert "This replica has the newer copy" in replicas.log(2)
+    replicas.put("the-majority-goes-on")
+
+    for n in (0, 1):
+        replicas.stop(n)
+    shell.run("mv d2 kept; evermint cluster recover kept --kek-file kek --data-dir d2")
+    assert replicas.starts(2), replicas.log(2)
+    assert replicas.get("providers/precious", at=2)
+
+
+def test_credentials_leave_a_replica_that_alone_cannot_reach_their_issuer(shell):
     replicas, issuer = Replicas(shell, 3), Issuer(lifetime=20)
     for n in range(18):
         replicas.grant(f"g{n}", issuer)
@@ -163,7 +221,11 @@ def test_a_replica_that_alone_cannot_reach_an_issuer_gives_up_its_shards(shell):
     closed = f"http://127.0.0.1:{issuer.port}/token=http://127.0.0.1:{next(PORTS)}/token"
     replicas.options[2] = f"--issuers-endpoint-overrides {closed}"
     assert replicas.starts(2), replicas.log(2)
-    wait_for("it says why", lambda: "issuer" in replicas.member(2)["problem"])
+    blocked = replicas.member(2)["id"]
+    wait_for("doctor says why", lambda: f"replica {blocked} could not mint" in shell.call("evermint doctor").stdout)
+    moved = next(name for name, refresh in replicas.refreshes().items() if refresh["failover"])
+    assert f"replica {blocked} could not mint it" in shell.run(f"evermint explain {moved}")
+    assert replicas.member(2)["shards"]
     wait_for("all tokens", lambda: all(replicas.serves_newest(name, issuer) for name in issuer.mints))
 
 

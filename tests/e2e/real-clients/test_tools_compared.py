@@ -82,7 +82,8 @@ CASES = {
     "uv-new": ("", f"{UV_PROJECT}; uv pip freeze"),
     "npm": (PACKAGE, "npm install --offline --silent; npm run --silent go; npm --version; semver -i 1.2.3"),
     "pnpm": (PACKAGE, "pnpm install --offline --silent; pnpm --silent go"),
-    "yarn": (PACKAGE, "yarn --offline --silent; yarn --silent go"),
+    # The check for a newer yarn runs in the background, and warns only if it fails before yarn exits.
+    "yarn": (PACKAGE, "echo disable-self-update-check true > .yarnrc; yarn --offline --silent; yarn --silent go"),
     "cargo": (CRATE, "cargo run -q --offline; rustc --version; rustup show active-toolchain"),
     "conda": ("", "conda list -n data --export; conda run -n data jq -n 1+1"),
     "conda-activated": (". ~/miniforge3/bin/activate", "python -c 'import sqlite3, ssl, sys; print(sys.prefix)'"),
