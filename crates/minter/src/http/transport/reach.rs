@@ -3,7 +3,8 @@
 use evermint_core::mint::MintDeadline;
 use http::StatusCode;
 
-use super::{NoAnswer, Transport, describe, unsent, unsent_by_limit};
+use super::Transport;
+use super::no_answer::{Delivery, NoAnswer, describe, unsent, unsent_by_limit};
 use crate::http::deadline::within_deadline;
 
 impl Transport {
@@ -23,20 +24,23 @@ impl Transport {
             .map_err(NoAnswer::Refused)?;
         let issuer = endpoint.authority.clone();
         let late = || unsent(format!("{} did not answer in time", endpoint.authority));
+
         let max_wait = deadline.remaining() / 2;
         let permit = within_deadline(deadline, self.limiters.of(&issuer).enter(max_wait))
             .await
             .ok_or_else(late)?
             .map_err(|limited| unsent_by_limit(&issuer, limited))?;
+
         let way = within_deadline(deadline, self.way(&endpoint)).await;
         let (client, issuer) = way.ok_or_else(late)??;
+
         let asked = within_deadline(deadline, client.head(endpoint.url).send()).await;
         match asked {
             // Drop the permit without a result: this says nothing about token requests.
             Some(Ok(answer)) => Ok((issuer, answer.status())),
             Some(Err(error)) => {
                 permit.failed();
-                Err(describe(&issuer, &error, true))
+                Err(describe(&issuer, &error, Delivery::Unsent))
             }
             None => {
                 permit.failed();

@@ -1,0 +1,133 @@
+//! Reads an issuer's response up to a size limit, and decompresses it.
+
+use std::io::Read;
+use std::time::SystemTime;
+
+use flate2::read::{GzDecoder, ZlibDecoder};
+use http::header::{CONTENT_ENCODING, DATE};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use serde::de::IgnoredAny;
+use zeroize::Zeroizing;
+
+use crate::http::form::append;
+use crate::oauth::lifetime;
+
+/// Maximum size of a response body in bytes.
+pub const ANSWER_MAX: usize = 1024 * 1024;
+
+/// A complete response.
+pub struct IssuerResponse {
+    /// May be an error status.
+    pub status: StatusCode,
+    /// Its header fields.
+    pub headers: HeaderMap,
+    /// The body; `None` if it was longer than [`ANSWER_MAX`]. Its memory is cleared on drop.
+    pub body: Option<Zeroizing<Vec<u8>>>,
+    /// This replica's wall clock at receipt.
+    pub received_at: SystemTime,
+}
+
+impl IssuerResponse {
+    /// The time of the response on the issuer's clock, or else on this replica's.
+    pub(crate) fn now(&self) -> SystemTime {
+        self.date().unwrap_or(self.received_at)
+    }
+
+    /// The issuer's clock, from the header `Date`.
+    pub fn date(&self) -> Option<SystemTime> {
+        lifetime::http_date(self.headers.get(DATE)?.to_str().ok()?)
+    }
+}
+
+impl std::fmt::Debug for IssuerResponse {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "IssuerResponse({})", self.status)
+    }
+}
+
+pub(super) async fn read(
+    mut response: reqwest::Response,
+) -> Result<IssuerResponse, reqwest::Error> {
+    let expected = response.content_length().unwrap_or(4096);
+    let capacity = expected.min(ANSWER_MAX as u64) as usize;
+    let mut body = Some(Zeroizing::new(Vec::with_capacity(capacity)));
+
+    while let Some(chunk) = response.chunk().await? {
+        body = body.take().and_then(|mut body| {
+            append(&mut body, &chunk);
+            (body.len() <= ANSWER_MAX).then_some(body)
+        });
+
+        // Some servers never end a response, or end it with an error.
+        if body.as_ref().is_none_or(|body| is_complete(body)) {
+            break;
+        }
+    }
+
+    let headers = std::mem::take(response.headers_mut());
+    Ok(IssuerResponse {
+        status: response.status(),
+        body: body.and_then(|body| decompress(body, &headers)),
+        headers,
+        received_at: SystemTime::now(),
+    })
+}
+
+/// Whether a body is a whole JSON object.
+fn is_complete(body: &[u8]) -> bool {
+    body.trim_ascii_end().ends_with(b"}") && serde_json::from_slice::<IgnoredAny>(body).is_ok()
+}
+
+/// Decompresses a body. Some issuers compress although the request does not allow it. `None` if the result is longer than
+/// [`ANSWER_MAX`]; a damaged body stays as it is.
+fn decompress(body: Zeroizing<Vec<u8>>, headers: &HeaderMap) -> Option<Zeroizing<Vec<u8>>> {
+    const GZIP: &[u8] = b"\x1f\x8b";
+    let encoding = headers.get(CONTENT_ENCODING).map(HeaderValue::as_bytes);
+    let mut plain = Zeroizing::new(Vec::new());
+    let read = match encoding {
+        _ if body.starts_with(GZIP) => inflate(GzDecoder::new(&body[..]), &mut plain),
+        Some(b"deflate") => inflate(ZlibDecoder::new(&body[..]), &mut plain),
+        _ => return Some(body),
+    };
+
+    match read {
+        Ok(()) => (plain.len() <= ANSWER_MAX).then_some(plain),
+        Err(_) => Some(body),
+    }
+}
+
+/// Reads up to one byte more than [`ANSWER_MAX`].
+fn inflate(mut from: impl Read, to: &mut Zeroizing<Vec<u8>>) -> std::io::Result<()> {
+    let mut chunk = Zeroizing::new([0; 4096]);
+    while to.len() <= ANSWER_MAX {
+        match from.read(&mut chunk[..])? {
+            0 => break,
+            n => append(to, &chunk[..n]),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_compressed_body_is_read_up_to_the_limit() {
+        use std::io::Write;
+
+        use flate2::Compression;
+        let gzip = |text: &[u8]| {
+            let mut encoder = flate2::write::GzEncoder::new(Vec::new(), Compression::fast());
+            encoder.write_all(text).unwrap();
+            Zeroizing::new(encoder.finish().unwrap())
+        };
+        let none = HeaderMap::new();
+        let read = |body| decompress(body, &none).map(|body| body.to_vec());
+        assert_eq!(read(gzip(b"{}")), Some(b"{}".to_vec()));
+        assert_eq!(read(gzip(&vec![0; ANSWER_MAX + 1])), None);
+        assert_eq!(read(Zeroizing::new(b"{}".to_vec())), Some(b"{}".to_vec()));
+        let torn = Zeroizing::new(gzip(b"{}")[..12].to_vec());
+        assert_eq!(read(torn.clone()), Some(torn.to_vec()));
+    }
+}
