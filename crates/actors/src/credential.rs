@@ -6,8 +6,8 @@ use evermint_core::command::Command;
 use evermint_core::id::{CredentialId, TicketId};
 use evermint_core::mint::Admission;
 use evermint_failpoint::{Point, reach};
-use evermint_protocol::journal::Progress;
-use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, Owner};
+use evermint_protocol::journal::{JournalEntry, Progress};
+use evermint_protocol::owner::{Action, Event, Facts, JournalFailed, MintTask, Owner};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
 use tokio::sync::oneshot;
 use tokio_util::task::AbortOnDropHandle;
@@ -45,6 +45,32 @@ enum Turn {
     Admitted(Admission),
 }
 
+impl Turn {
+    /// Whether a mint that needs admission has to join the issuer's queue, or to rejoin it with a higher priority.
+    fn must_enqueue(&self, facts: &Facts) -> bool {
+        match self {
+            Self::None => true,
+            Self::Admitted(_) => false,
+            Self::Waiting {
+                is_keep_alive,
+                is_attended,
+                ..
+            } => {
+                let Some(credential) = facts.credential.as_deref() else {
+                    return false;
+                };
+
+                // A reader or a login needs the token, so the mint leaves the queue for keep-alives.
+                let became_urgent = *is_keep_alive && !credential.is_keep_alive();
+                // A person has asked for the mint, so it stops waiting for the circuit breaker.
+                let became_attended = !*is_attended && mint::is_attended(credential);
+
+                became_urgent || became_attended
+            }
+        }
+    }
+}
+
 impl Actor for CredentialActor {
     type Msg = CredentialMsg;
     // ractor reserves space for several copies of the state in the task of each actor.
@@ -60,6 +86,7 @@ impl Actor for CredentialActor {
         let guard = app.mint_locks.lock(&id).await;
         let journal = app.journal_entry(&app.view.state(), &id);
         drop(guard);
+
         let owner = Owner::new(id.clone(), app.me, journal);
         myself.cast(Event::Changed)?;
         Ok(Box::new(CredentialState {
@@ -92,36 +119,21 @@ impl CredentialState {
         {
             self.turn = Turn::Admitted(admission);
         }
+
         let mut facts = self.app.facts(&self.app.view.state(), &self.id);
         facts.is_admitted = matches!(self.turn, Turn::Admitted(_));
+
         let fresh = || TicketId(uuid::Uuid::new_v4().as_u128());
         for action in self.owner.step(event, self.app.now(), &facts, fresh) {
             self.run(myself, action);
         }
-        match (self.owner.needs_admission(), &self.turn) {
-            (false, _) => self.turn = Turn::None,
-            (true, Turn::None) => self.turn = self.wait_for_issuer(myself, &facts),
-            // A reader or a login has come, so the mint changes to the other queue.
-            (
-                true,
-                Turn::Waiting {
-                    is_keep_alive: true,
-                    ..
-                },
-            ) if facts.credential.iter().any(|c| !c.is_keep_alive()) => {
-                self.turn = self.wait_for_issuer(myself, &facts);
-            }
-            // A person has asked for the mint, so it stops waiting for the circuit breaker.
-            (
-                true,
-                Turn::Waiting {
-                    is_attended: false, ..
-                },
-            ) if facts.credential.as_deref().is_some_and(mint::is_attended) => {
-                self.turn = self.wait_for_issuer(myself, &facts);
-            }
-            (true, Turn::Waiting { .. } | Turn::Admitted(_)) => {}
+
+        if !self.owner.needs_admission() {
+            self.turn = Turn::None;
+        } else if self.turn.must_enqueue(&facts) {
+            self.turn = self.wait_for_issuer(myself, &facts);
         }
+
         let is_resting = |credential: &Arc<_>| resting::is_resting(credential, self.app.view.now());
         let may_rest = facts.credential.as_ref().is_some_and(is_resting);
         if self.owner.is_done(&facts) || (may_rest && self.owner.is_at_rest(&facts)) {
@@ -165,70 +177,17 @@ impl CredentialState {
     }
 
     fn run(&mut self, myself: &ActorRef<CredentialMsg>, action: Action) {
-        let app = Arc::clone(&self.app);
         let send_event = {
             let myself = myself.clone();
             // The actor may have stopped.
             move |event| drop(myself.cast(event))
         };
+
         match action {
-            Action::Propose(command) => {
-                let key = self.id.key.clone();
-                let points = points(&command);
-                self.spawn(async move {
-                    if let Some((before, _)) = points {
-                        reach(before, key.as_str());
-                    }
-                    let proposed = app.proposer.propose(command).await;
-                    if let Some((_, after)) = points
-                        && proposed.as_ref().is_ok_and(|answer| answer.outcome.is_ok())
-                    {
-                        reach(after, key.as_str());
-                    }
-                    send_event(Event::Proposed(proposed));
-                });
-            }
-            Action::Journal(entry) => {
-                // Write the issuer's response even if this actor fails in the meantime.
-                let guard = app.mint_locks.try_lock(&self.id);
-                let key = self.id.key.clone();
-                tokio::spawn(async move {
-                    let _guard = match guard {
-                        Some(guard) => guard,
-                        None => app.mint_locks.lock(&entry.credential).await,
-                    };
-                    let is_answer = matches!(entry.progress, Progress::Response(_));
-                    let written = app.journal.write(entry).await.map_err(|error| {
-                        tracing::error!(%error, "cannot write the mint journal");
-                        JournalFailed
-                    });
-                    if is_answer {
-                        reach(Point::AfterJournal, key.as_str());
-                    }
-                    send_event(Event::Journalled(written));
-                });
-            }
-            Action::Forget(ticket) => {
-                let id = self.id.clone();
-                // The actor of a connection stops after this step.
-                tokio::spawn(async move {
-                    if let Err(error) = app.journal.forget(&id, ticket).await {
-                        tracing::warn!(%error, "cannot remove a settled journal entry");
-                    }
-                });
-            }
-            Action::Mint(task) => {
-                let (abort, aborted) = oneshot::channel();
-                self.abort = Some(abort);
-                let admission = match std::mem::replace(&mut self.turn, Turn::None) {
-                    Turn::Admitted(admission) => Some(admission),
-                    Turn::None | Turn::Waiting { .. } => None,
-                };
-                self.spawn(async move {
-                    let minted = mint::run(&app, task, admission, aborted).await;
-                    send_event(Event::Minted(minted));
-                });
-            }
+            Action::Propose(command) => self.propose(command, send_event),
+            Action::Journal(entry) => self.write_journal(entry, send_event),
+            Action::Forget(ticket) => self.forget_journal_entry(ticket),
+            Action::Mint(task) => self.start_mint(task, send_event),
             Action::AbortMint => {
                 if let Some(abort) = self.abort.take() {
                     // The mint may have ended.
@@ -244,6 +203,81 @@ impl CredentialState {
                 self.timer = Some(AbortOnDropHandle::new(timer));
             }
         }
+    }
+
+    fn propose(&mut self, command: Command, send_event: impl FnOnce(Event) + Send + 'static) {
+        let app = Arc::clone(&self.app);
+        let key = self.id.key.clone();
+        let points = points(&command);
+
+        self.spawn(async move {
+            if let Some((before, _)) = points {
+                reach(before, key.as_str());
+            }
+
+            let proposed = app.proposer.propose(command).await;
+            if let Some((_, after)) = points
+                && proposed.as_ref().is_ok_and(|answer| answer.outcome.is_ok())
+            {
+                reach(after, key.as_str());
+            }
+
+            send_event(Event::Proposed(proposed));
+        });
+    }
+
+    fn write_journal(&self, entry: JournalEntry, send_event: impl FnOnce(Event) + Send + 'static) {
+        let app = Arc::clone(&self.app);
+
+        // The task is detached, so that the issuer's response is written even if this actor fails. Taking the lock
+        // before the task starts makes a restarted actor wait for the write.
+        let guard = app.mint_locks.try_lock(&self.id);
+        let key = self.id.key.clone();
+
+        tokio::spawn(async move {
+            let _guard = match guard {
+                Some(guard) => guard,
+                None => app.mint_locks.lock(&entry.credential).await,
+            };
+
+            let is_answer = matches!(entry.progress, Progress::Response(_));
+            let written = app.journal.write(entry).await.map_err(|error| {
+                tracing::error!(%error, "cannot write the mint journal");
+                JournalFailed
+            });
+            if is_answer {
+                reach(Point::AfterJournal, key.as_str());
+            }
+
+            send_event(Event::Journalled(written));
+        });
+    }
+
+    fn forget_journal_entry(&self, ticket: TicketId) {
+        let app = Arc::clone(&self.app);
+        let id = self.id.clone();
+
+        // The task is detached, because the actor of a connection stops after this step.
+        tokio::spawn(async move {
+            if let Err(error) = app.journal.forget(&id, ticket).await {
+                tracing::warn!(%error, "cannot remove a settled journal entry");
+            }
+        });
+    }
+
+    fn start_mint(&mut self, task: MintTask, send_event: impl FnOnce(Event) + Send + 'static) {
+        let app = Arc::clone(&self.app);
+        let (abort, aborted) = oneshot::channel();
+        self.abort = Some(abort);
+        let admission = match std::mem::replace(&mut self.turn, Turn::None) {
+            Turn::Admitted(admission) => Some(admission),
+            Turn::None | Turn::Waiting { .. } => None,
+        };
+
+        self.spawn(async move {
+            let minted = mint::run(&app, task, admission, aborted).await;
+            send_event(Event::Minted(minted));
+        });
     }
 }
 

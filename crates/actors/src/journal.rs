@@ -124,7 +124,9 @@ impl Journal {
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self, JournalError> {
         let dir = dir.into();
         let (entries, is_intact) = load(&dir)?;
-        let complete = JournalGuard::last_session(&dir, entries.digest()).filter(|_| is_intact);
+        let last_session = JournalGuard::last_session(&dir, entries.digest());
+        let complete = if is_intact { last_session } else { None };
+
         Ok(Self {
             dir,
             entries: Mutex::new(entries),
@@ -145,12 +147,7 @@ impl Journal {
         match guard {
             Ok(guard) => self.guard = Some(Mutex::new(guard)),
             // The replica must still serve reads. Without a guard, the next start only treats more mints as in doubt.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
-                ) =>
-            {
+            Err(error) if is_disk_full(&error) => {
                 tracing::warn!(%error, "cannot write the guard of the mint journal");
                 JournalGuard::remove(&self.dir).map_err(unreadable(&self.dir))?;
             }
@@ -164,7 +161,7 @@ impl Journal {
         self.complete == Some(session)
     }
 
-    /// Blocks.
+    /// Records the current set of files in the guard. This blocks on disk IO.
     fn update_guard(&self) {
         if let Some(guard) = self.guard.as_ref().map(lock) {
             let digest = lock(&self.entries).digest();
@@ -202,11 +199,13 @@ impl Journal {
             waiting.push(QueuedWrite { entry, written });
             waiting.len() == 1
         };
+
         if is_first {
-            // Writes all entries that have arrived when the previous file is complete.
+            // Only the first writer starts the job. It also writes the entries that queue up while it waits for the disk.
             let journal = Arc::clone(self);
             evermint_runtime::on_disk(move || journal.write_file());
         }
+
         match wait.await {
             Ok(written) => written.map_err(io::Error::other),
             Err(_) => Err(io::Error::other("the journal's thread was aborted")),
@@ -236,7 +235,7 @@ impl Journal {
         .await
     }
 
-    /// Writes the waiting entries into one file. Blocks.
+    /// Writes the waiting entries into one file. This blocks on disk IO.
     fn write_file(&self) {
         let _disk = lock(&self.disk);
         let waiting = std::mem::take(&mut *lock(&self.waiting));
@@ -244,11 +243,14 @@ impl Journal {
             .into_iter()
             .map(|w| ((w.entry.credential.clone(), w.entry), w.written))
             .unzip();
+
         let (name, mut moved) = lock(&self.entries).begin_file();
         moved.retain(|entry| !entries.contains_key(&entry.credential));
+
         let path = self.dir.join(&name);
         let list: Vec<&JournalEntry> = entries.values().chain(&moved).collect();
         let stored = store(&path, MANY, &list).and_then(|()| sync_dir(&self.dir));
+
         let obsolete = match &stored {
             Ok(()) => {
                 let mut known = lock(&self.entries);
@@ -262,10 +264,12 @@ impl Journal {
             }
         };
         self.update_guard();
+
         for written in waiting {
             // The actor may have stopped.
             let _ = written.send(stored.as_ref().copied().map_err(ToString::to_string));
         }
+
         for file in obsolete {
             // A file that remains is harmless: its entries are older than others, or settled.
             let _ = fs::remove_file(self.dir.join(file));
@@ -301,12 +305,16 @@ impl Entries {
     fn begin_file(&mut self) -> (String, Vec<JournalEntry>) {
         let name = format!("j{:016x}.{SUFFIX}", self.next);
         self.next += 1;
-        let oldest = self.files.keys().next();
-        let Some(oldest) = oldest.filter(|_| self.files.len() >= FILES_MAX) else {
-            return (name, Vec::new());
-        };
-        let moved = self.newest.values().filter(|s| s.file == *oldest);
-        (name, moved.map(|s| s.entry.clone()).collect())
+
+        let mut moved = Vec::new();
+        if self.files.len() >= FILES_MAX
+            && let Some(oldest) = self.files.keys().next()
+        {
+            let in_oldest = self.newest.values().filter(|s| s.file == *oldest);
+            moved.extend(in_oldest.map(|s| s.entry.clone()));
+        }
+
+        (name, moved)
     }
 
     /// Adds the entries of a file. Returns the files that are not needed any more.
@@ -314,14 +322,17 @@ impl Entries {
         let mut obsolete = Vec::new();
         let mut added = 0;
         for entry in entries {
-            let (credential, file) = (entry.credential.clone(), name.to_owned());
+            let credential = entry.credential.clone();
+            let file = name.to_owned();
             let replaced = self.newest.insert(credential, Stored { entry, file });
             obsolete.extend(replaced.and_then(|old| self.release(old.file)));
             added += 1;
         }
-        match added {
-            0 => obsolete.push(name.to_owned()),
-            _ => drop(self.files.insert(name.to_owned(), added)),
+
+        if added == 0 {
+            obsolete.push(name.to_owned());
+        } else {
+            self.files.insert(name.to_owned(), added);
         }
         obsolete
     }
@@ -361,6 +372,13 @@ pub(crate) async fn blocking<T: Send + 'static>(
     }
 }
 
+fn is_disk_full(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    )
+}
+
 fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> JournalError + use<> {
     let path = path.to_owned();
     move |source| JournalError::Read { path, source }
@@ -368,49 +386,63 @@ fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> JournalError + use<> {
 
 /// The entries in `dir`, and whether all files were intact.
 fn load(dir: &Path) -> Result<(Entries, bool), JournalError> {
-    let io = unreadable;
     let mut is_intact = dir.exists();
     if !is_intact {
         tracing::error!("the mint journal is missing; open mints of this replica stay in doubt");
         Journal::create(dir)?;
     }
+
+    let names = scan_directory(dir)?;
+    // The last files of a process that was killed may not be on disk yet.
+    sync_dir(dir).map_err(unreadable(dir))?;
+
+    let mut entries = Entries::default();
+    for name in names {
+        let path = dir.join(&name);
+        let bytes = fs::read(&path).map_err(unreadable(&path))?;
+        let found = match decode_list(&bytes) {
+            Ok(found) => found,
+            Err(NEWER) => return Err(JournalError::Newer(path)),
+            Err(problem) => {
+                tracing::error!(
+                    path = %path.display(),
+                    problem,
+                    "a file of the mint journal is damaged; its mints stay in doubt"
+                );
+                fs::rename(&path, path.with_extension(DAMAGED)).map_err(unreadable(&path))?;
+                is_intact = false;
+                continue;
+            }
+        };
+
+        if let Some(number) = number(&name) {
+            entries.next = number + 1;
+        }
+        for obsolete in entries.add(&name, found) {
+            let path = dir.join(obsolete);
+            fs::remove_file(&path).map_err(unreadable(&path))?;
+        }
+    }
+
+    Ok((entries, is_intact))
+}
+
+/// Returns the names of the journal files, oldest first, and deletes what interrupted writes left behind.
+fn scan_directory(dir: &Path) -> Result<BTreeSet<String>, JournalError> {
     let mut names = BTreeSet::new();
-    for file in fs::read_dir(dir).map_err(io(dir))? {
-        let path = file.map_err(io(dir))?.path();
+    for file in fs::read_dir(dir).map_err(unreadable(dir))? {
+        let path = file.map_err(unreadable(dir))?.path();
         match path.file_name().and_then(OsStr::to_str) {
             Some(name) if path.extension().is_some_and(|e| e == SUFFIX) => {
                 names.insert(name.to_owned());
             }
             _ if path.extension().is_some_and(|e| e == DAMAGED) => {}
             // A temporary file of an interrupted write.
-            _ => fs::remove_file(&path).map_err(io(&path))?,
+            _ => fs::remove_file(&path).map_err(unreadable(&path))?,
         }
     }
-    // The last files of a process that was killed may not be on disk yet.
-    sync_dir(dir).map_err(io(dir))?;
-    let mut entries = Entries::default();
-    for name in names {
-        let path = dir.join(&name);
-        let bytes = fs::read(&path).map_err(io(&path))?;
-        let found = match decode_list(&bytes) {
-            Ok(found) => found,
-            Err(NEWER) => return Err(JournalError::Newer(path)),
-            Err(problem) => {
-                tracing::error!(path = %path.display(), problem, "a file of the mint journal is damaged; its mints stay in doubt");
-                fs::rename(&path, path.with_extension(DAMAGED)).map_err(io(&path))?;
-                is_intact = false;
-                continue;
-            }
-        };
-        if let Some(number) = number(&name) {
-            entries.next = number + 1;
-        }
-        for obsolete in entries.add(&name, found) {
-            let path = dir.join(obsolete);
-            fs::remove_file(&path).map_err(io(&path))?;
-        }
-    }
-    Ok((entries, is_intact))
+
+    Ok(names)
 }
 
 /// The number of a file, if it has one.
@@ -427,6 +459,7 @@ pub(crate) fn store<T: Serialize>(path: &Path, version: u8, content: &T) -> io::
         .write_all(&encode(version, content))
         .and_then(|()| file.sync_all());
     let renamed = written.and_then(|()| fs::rename(&beside, path));
+
     // On a full disk, each attempt would leave a file.
     renamed.inspect_err(|_| drop(fs::remove_file(&beside)))
 }
@@ -455,12 +488,14 @@ pub(crate) fn decode<T: DeserializeOwned>(version: u8, bytes: &[u8]) -> Result<T
         .ok_or("it is not a journal entry")?;
     let (found, rest) = rest.split_first().ok_or("it is too short")?;
     let (sum, body) = rest.split_first_chunk::<8>().ok_or("it is too short")?;
+
     if xxh3_64(body).to_be_bytes() != *sum {
         return Err("its checksum does not match");
     }
     if *found != version {
         return Err(NEWER);
     }
+
     encoding::decode(body).map_err(|_| "it cannot be decoded")
 }
 

@@ -27,8 +27,7 @@ use crate::credential::{
 use crate::doubt::{self, served};
 use crate::id::{CredentialId, TicketId};
 use crate::legacy_causes;
-use crate::mint::FailureKind;
-use crate::mint::{Failure, FailureClass};
+use crate::mint::{Failure, FailureClass, FailureKind, SealedMint};
 use crate::settings::Settings;
 use crate::time::{UnixMs, millis};
 use crate::version::Feature;
@@ -38,9 +37,12 @@ use crate::{material_expiry, refresh};
 const FAILURES_RECORDED: u32 = 8;
 
 impl Tx<'_> {
+    /// Gives the owner of a credential the exclusive right to run one mint.
     pub(super) fn grant_ticket(&mut self, command: &GrantTicket) -> Outcome {
         let id = &command.credential;
         let mut credential = self.credential(id)?;
+
+        // The owner retries its request if the response was lost.
         if let Some(ticket) = credential.ticket()
             && ticket.id == command.ticket
         {
@@ -48,17 +50,16 @@ impl Tx<'_> {
                 attempt: ticket.attempt,
             });
         }
+
+        // Recompute the wait, because the issuer's grace period may have passed since the mint became in doubt.
         let granted_at = self.stamp.at;
-        let owns = self.state.shards.get(&credential.shard).is_some_and(|a| {
-            (a.replica, a.session, a.epoch) == (command.owner, command.session, command.shard_epoch)
-        });
-        // The grace period of the issuer may have ended since the beginning of the doubt.
         let wait_until = match (&credential.phase, &credential.refresh) {
             (Phase::InDoubt(doubt), Some(refresh)) => {
                 doubt::until(self.state, &credential, refresh, doubt, granted_at)
             }
             _ => granted_at,
         };
+
         let refresh = credential.refresh.as_ref().ok_or(Refusal::NoRefresh)?;
         if refresh.config.strategy.is_pushed() {
             return Err(Refusal::Pushed);
@@ -66,16 +67,19 @@ impl Tx<'_> {
         if credential.borrows_tickets() || credential.is_template() {
             return Err(Refusal::NoRefresh);
         }
-        if !owns || self.state.is_draining(command.owner, granted_at) {
+        if !self.is_active_owner(&credential, command) {
             return Err(Refusal::NotOwner);
         }
+
         let minting = credential.refresh_of(command.epoch);
         let minting = minting.ok_or(Refusal::EpochMismatch)?;
         let is_trial = minting.epoch != refresh.epoch;
         let limits = doubt::ticket_limits(self.state, &credential, minting);
-        if (credential.generation, credential.attempt)
-            != (command.expected_generation, command.expected_attempt)
-        {
+
+        // If either counter has moved, the owner decided to mint from an outdated state.
+        let is_stale = credential.generation != command.expected_generation
+            || credential.attempt != command.expected_attempt;
+        if is_stale {
             return Err(Refusal::Stale {
                 generation: credential.generation,
                 attempt: credential.attempt,
@@ -84,41 +88,16 @@ impl Tx<'_> {
         if command.budget_ms > limits.budget_ms {
             return Err(Refusal::SettingsChanged);
         }
+
         if let Some(key) = &command.derived {
             self.lend_ticket(&credential, key)?;
         }
-        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-        match &credential.phase {
-            Phase::Ticketed(_) => return Err(Refusal::TicketOutstanding),
-            Phase::InDoubt(doubt) if is_trial => {
-                let mut doubt = doubt.as_ref().clone();
-                // The trial replaces the entry in this replica's journal.
-                if doubt.ticket.owner == command.owner && !doubt.is_lost() {
-                    let not_before = doubt.until;
-                    doubt.prospect = Prospect::Lost { not_before };
-                }
-                if let Some(trial) = refresh.changes.as_mut().and_then(|c| c.trial.as_mut()) {
-                    trial.doubt = Some(doubt);
-                }
-            }
-            Phase::InDoubt(_) if granted_at < wait_until => {
-                return Err(Refusal::InDoubt { until: wait_until });
-            }
-            Phase::InDoubt(doubt) => {
-                credential.settled = Some(Settled {
-                    ticket: doubt.ticket.id,
-                    end: TicketEnd::Superseded,
-                });
-            }
-            Phase::Idle => {}
+        if is_trial {
+            prepare_trial(&mut credential, command)?;
+        } else {
+            self.prepare_regular_mint(&mut credential, command, wait_until)?;
         }
-        if !is_trial && command.derived.is_none() {
-            if refresh.health.is_final {
-                return Err(Refusal::Stopped);
-            }
-            // This ticket fulfils an earlier request to rotate. A request during the ticket stays open.
-            refresh.due_reason = Reason::Retry;
-        }
+
         credential.attempt = credential.attempt.next();
         credential.phase = Phase::Ticketed(Box::new(Ticket {
             id: command.ticket,
@@ -133,19 +112,73 @@ impl Tx<'_> {
             derived: command.derived.clone(),
             amendment: None,
         }));
+
         let attempt = credential.attempt;
         self.put_credential(credential);
         self.assign_amendment(id);
         Ok(Done::Granted { attempt })
     }
 
+    /// Whether the process that requests a ticket owns the credential's shard, and is not being drained.
+    fn is_active_owner(&self, credential: &Credential, command: &GrantTicket) -> bool {
+        let owns_shard = self
+            .state
+            .shards
+            .get(&credential.shard)
+            .is_some_and(|assignment| {
+                assignment.replica == command.owner
+                    && assignment.session == command.session
+                    && assignment.epoch == command.shard_epoch
+            });
+
+        owns_shard && !self.state.is_draining(command.owner, self.stamp.at)
+    }
+
+    /// Checks that a mint with the stored grant may start. It supersedes a mint in doubt, but not before `wait_until`.
+    fn prepare_regular_mint(
+        &self,
+        credential: &mut Credential,
+        command: &GrantTicket,
+        wait_until: UnixMs,
+    ) -> Result<(), Refusal> {
+        let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+
+        match &credential.phase {
+            Phase::Ticketed(_) => return Err(Refusal::TicketOutstanding),
+            Phase::InDoubt(_) if self.stamp.at < wait_until => {
+                return Err(Refusal::InDoubt { until: wait_until });
+            }
+            Phase::InDoubt(doubt) => {
+                credential.settled = Some(Settled {
+                    ticket: doubt.ticket.id,
+                    end: TicketEnd::Superseded,
+                });
+            }
+            Phase::Idle => {}
+        }
+
+        if command.derived.is_none() {
+            if refresh.health.is_final {
+                return Err(Refusal::Stopped);
+            }
+            // This ticket fulfils an earlier request to rotate. A request during the ticket stays open.
+            refresh.due_reason = Reason::Retry;
+        }
+
+        Ok(())
+    }
+
+    /// Stores the token of a successful mint, and schedules the next mint.
     pub(super) fn commit_mint(&mut self, command: &CommitMint) -> Outcome {
         let CommitMint {
             credential: ref id,
             ticket,
             ref mint,
         } = *command;
-        if self.revoke_late(id, ticket, Some(mint)) && !self.state.credentials.contains_key(id) {
+
+        // A revocation may be waiting for these tokens, even if the credential was deleted during the mint.
+        let is_awaited = self.revoke_late(id, ticket, Some(mint));
+        if is_awaited && !self.state.credentials.contains_key(id) {
             return Err(Refusal::Voided);
         }
         self.judge_success(id, ticket, mint);
@@ -154,19 +187,24 @@ impl Tx<'_> {
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer;
         }
+
         if credential.is_trial_ticket(ticket) {
             self.adopt_trial(&mut credential);
         }
+
         let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
             return Err(Refusal::Voided);
         };
         if ticket.derived.is_some() {
             return self.commit_lent(credential, refresh, &ticket, mint);
         }
+
         let declared = refresh.config.outputs.values().chain([&id.key]);
         if !mint.outputs.keys().eq(declared.collect::<BTreeSet<_>>()) {
             return Err(Refusal::WrongOutputs);
         }
+
+        // The lifetime counts from the grant of the ticket, because the request cannot have been sent earlier.
         let settings = self.settings();
         let lifetime = refresh::lifetime_ms(&settings, &refresh.config, mint.lifetime_ms);
         let generation = credential.generation.next();
@@ -180,38 +218,31 @@ impl Tx<'_> {
             position: self.stamp.position,
         });
         credential.touched = self.stamp.position;
-        credential.phase = Phase::Idle;
-        credential.settled = Some(Settled {
-            ticket: ticket.id,
-            end: TicketEnd::Committed(generation),
-        });
+        settle(&mut credential, ticket.id, TicketEnd::Committed(generation));
+
         refresh.material.extend(mint.new_material.clone());
         self.after_commit(&mut refresh, &ticket, mint);
         let sent_at = self.state.date(ticket.granted_at);
         let last_mint_at = refresh.last_mint_at.map(|at| self.state.date(at));
         material_expiry::learn(&mut refresh.learned_expiries, sent_at, last_mint_at, mint);
         self.revoke_superseded(&credential, &mut refresh, old);
+
+        // A rotation that was requested during this mint stays due.
         if refresh.due_reason != Reason::Rotate {
-            // If the refresh token expires before the access token, mint before that.
-            let expiries = refresh.learned_expiries.values();
-            let lifetimes = expiries.map(|expiry| millis(expiry.at.since(sent_at)));
-            let least = lifetimes.min().unwrap_or(lifetime).min(lifetime);
+            let least = shortest_lifetime_ms(&refresh, sent_at, lifetime);
             let after = refresh::due_after_ms(&refresh.config, id, generation, least);
+
             // Issuers that repeat a token until it expires would be asked again and again in its last moments.
             let earliest = self.stamp.at + Duration::from_millis(settings.backoff_base_ms);
             refresh.due_at = earliest.max(ticket.granted_at + Duration::from_millis(after));
             refresh.due_reason = Reason::Due;
         }
+
         refresh.learn_granted(mint.granted.as_deref());
         self.finish_login(&credential, &mut refresh, mint);
         self.rest(&credential, &mut refresh, ticket.granted_at);
-        refresh.failures = 0;
-        refresh.lost = None;
-        refresh.last_mint_at = Some(self.stamp.at);
-        if !refresh.stays_refused(ticket.reason) {
-            refresh.health = self.health(Verdict::Fresh, String::new(), String::new());
-        }
-        self.check_shrinking(&mut refresh, Ok(mint));
+        self.record_success(&mut refresh, &ticket, mint);
+
         credential.refresh = Some(refresh);
         self.put_credential(credential);
         self.audit_mint(id, &ticket, MintEnd::Committed(generation));
@@ -220,12 +251,26 @@ impl Tx<'_> {
         Ok(Done::Committed(generation))
     }
 
+    /// Clears the failures of a refresh after a successful mint, and updates its health.
+    fn record_success(&self, refresh: &mut Refresh, ticket: &Ticket, mint: &SealedMint) {
+        refresh.failures = 0;
+        refresh.lost = None;
+        refresh.last_mint_at = Some(self.stamp.at);
+
+        if !refresh.stays_refused(ticket.reason) {
+            refresh.health = self.health(Verdict::Fresh, String::new(), String::new());
+        }
+        self.check_shrinking(refresh, Ok(mint));
+    }
+
+    /// Schedules the retry of a failed mint, or puts the mint in doubt if it may have used up a refresh token.
     pub(super) fn fail_mint(&mut self, command: &FailMint) -> Outcome {
         let FailMint {
             credential: ref id,
             ticket,
             ref failure,
         } = *command;
+
         self.revoke_late(id, ticket, None);
         if let Some(due) = self.judge_failure(id, ticket, failure) {
             return self.excuse_failure(id, failure, due);
@@ -235,13 +280,15 @@ impl Tx<'_> {
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer.map(|_| Done::Settled);
         }
+
         if credential.is_trial_ticket(ticket) {
             return self.end_trial_mint(credential, &TrialEnd::Failed(failure));
         }
-        let consumes = |r: &Refresh| r.config.strategy.consumes_material();
+
+        // The ticket may have expired before its owner reported the lost response.
         let answer_lost = failure.class == FailureClass::Unclear;
         if answer_lost && matches!(credential.phase, Phase::InDoubt(_)) {
-            if !is_of_phase(&credential, ticket) {
+            if !is_open_ticket(&credential, ticket) {
                 return Err(Refusal::TicketNotCurrent);
             }
             if self.state.has(Feature::DoubtProspects) {
@@ -249,38 +296,32 @@ impl Tx<'_> {
             }
             return Ok(Done::Settled);
         }
+
         let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
             return Err(Refusal::Voided);
         };
-        if answer_lost && consumes(&refresh) {
+        if answer_lost && refresh.config.strategy.consumes_material() {
             self.enter_doubt(credential, refresh, ticket, Some(failure));
             return Ok(Done::Settled);
         }
         if ticket.derived.is_some() {
             return self.fail_lent(credential, refresh, &ticket, failure);
         }
+
         forget_loss(&mut refresh, &ticket);
         let mut is_repeated = false;
-        if !self.undo_amendment(&mut refresh, &ticket, failure) {
+        let is_rolled_back = self.undo_amendment(&mut refresh, &ticket, failure);
+        if !is_rolled_back {
             refresh.failures = refresh.failures.saturating_add(1);
             is_repeated = repeats(&refresh, failure);
-            refresh.due_at = self.retry_at(&self.settings(), &credential, &refresh, failure);
-            self.keep_to_grace(&credential, &mut refresh);
-            if refresh.due_reason != Reason::Rotate {
-                refresh.due_reason = Reason::Retry;
-            }
-            refresh.health = self.diagnose(&credential, &refresh, failure);
-            refresh.health.kind = self.storable(failure.kind);
-            self.check_shrinking(&mut refresh, Err(failure));
+            self.record_failure(&credential, &mut refresh, failure);
         }
-        credential.phase = Phase::Idle;
-        credential.settled = Some(Settled {
-            ticket: ticket.id,
-            end: TicketEnd::Failed,
-        });
+
+        settle(&mut credential, ticket.id, TicketEnd::Failed);
         if is_repeated {
             refresh.unrecorded += 1;
         }
+
         credential.refresh = Some(refresh);
         self.put_credential(credential);
         if !is_repeated {
@@ -289,6 +330,20 @@ impl Tx<'_> {
         Ok(Done::Settled)
     }
 
+    /// Sets the time of the retry, and the health that operators see until then.
+    fn record_failure(&self, credential: &Credential, refresh: &mut Refresh, failure: &Failure) {
+        refresh.due_at = self.retry_at(&self.settings(), credential, refresh, failure);
+        self.keep_to_grace(credential, refresh);
+        if refresh.due_reason != Reason::Rotate {
+            refresh.due_reason = Reason::Retry;
+        }
+
+        refresh.health = self.diagnose(credential, refresh, failure);
+        refresh.health.kind = self.storable(failure.kind);
+        self.check_shrinking(refresh, Err(failure));
+    }
+
+    /// Puts a mint in doubt because its owner did not report an outcome in time.
     pub(super) fn expire_ticket(&mut self, command: &ExpireTicket) -> Outcome {
         let ExpireTicket {
             credential: ref id,
@@ -303,31 +358,38 @@ impl Tx<'_> {
             Phase::Idle | Phase::InDoubt(_) => return Err(Refusal::TicketNotCurrent),
             Phase::Ticketed(_) => {}
         }
+
         if credential.is_trial_ticket(ticket) {
             return self.end_trial_mint(credential, &TrialEnd::Expired);
         }
+
         if let (ticket, Some(refresh)) = self.claim_result(&mut credential, ticket)? {
             self.enter_doubt(credential, refresh, ticket, None);
         }
         Ok(Done::Settled)
     }
 
+    /// Closes a ticket under which no request was sent.
     pub(super) fn abandon_ticket(&mut self, command: &AbandonTicket) -> Outcome {
         let AbandonTicket {
             credential: ref id,
             ticket,
         } = *command;
+
         self.revoke_late(id, ticket, None);
         let mut credential = self.credential(id)?;
         if let Some(answer) = settled_before(&credential, ticket) {
             return answer.map(|_| Done::Settled);
         }
+
         if credential.is_trial_ticket(ticket) {
             return self.end_trial_mint(credential, &TrialEnd::Abandoned);
         }
+
         let (ticket, Some(mut refresh)) = self.claim_result(&mut credential, ticket)? else {
             return Err(Refusal::Voided);
         };
+
         forget_loss(&mut refresh, &ticket);
         let is_stopped = refresh.health.is_final;
         if matches!(credential.phase, Phase::InDoubt(_)) && !is_stopped {
@@ -335,11 +397,9 @@ impl Tx<'_> {
             let cause = "an earlier mint was abandoned before a request was sent";
             refresh.health = self.health(Verdict::Retrying, cause.to_owned(), String::new());
         }
-        credential.phase = Phase::Idle;
-        credential.settled = Some(Settled {
-            ticket: ticket.id,
-            end: TicketEnd::Abandoned,
-        });
+
+        settle(&mut credential, ticket.id, TicketEnd::Abandoned);
+
         credential.refresh = Some(refresh);
         self.put_credential(credential);
         self.audit_mint(id, &ticket, MintEnd::Abandoned);
@@ -355,15 +415,12 @@ impl Tx<'_> {
     ) -> Result<(Ticket, Option<Refresh>), Refusal> {
         let ticket = credential.open_ticket().filter(|ticket| ticket.id == id);
         let ticket = ticket.cloned().ok_or(Refusal::TicketNotCurrent)?;
+
         match credential.refresh.take() {
             Some(refresh) if refresh.epoch == ticket.epoch => Ok((ticket, Some(refresh))),
             other => {
                 credential.refresh = other;
-                credential.phase = Phase::Idle;
-                credential.settled = Some(Settled {
-                    ticket: ticket.id,
-                    end: TicketEnd::Voided,
-                });
+                settle(credential, ticket.id, TicketEnd::Voided);
                 self.put_credential(credential.clone());
                 self.audit_mint(&credential.id.clone(), &ticket, MintEnd::Voided);
                 Ok((ticket, None))
@@ -378,7 +435,7 @@ impl Tx<'_> {
         refresh: &Refresh,
         failure: &Failure,
     ) -> UnixMs {
-        let slow = match failure.class {
+        let min_delay_ms = match failure.class {
             FailureClass::UnknownRefusal | FailureClass::ConfigRefused => {
                 refresh::refusal_floor_ms(settings, refresh.failures)
             }
@@ -388,6 +445,7 @@ impl Tx<'_> {
             | FailureClass::Unclear
             | FailureClass::GrantRefused => 0,
         };
+
         refresh::retry_at(
             settings,
             &credential.id,
@@ -395,49 +453,63 @@ impl Tx<'_> {
             refresh.failures,
             self.stamp.at,
             served(credential),
-            failure.retry_after_ms.unwrap_or(0).max(slow),
+            failure.retry_after_ms.unwrap_or(0).max(min_delay_ms),
         )
     }
 
     fn diagnose(&self, credential: &Credential, refresh: &Refresh, failure: &Failure) -> Health {
-        let cause = failure.cause.clone();
-        let remedy = failure.remedy.clone();
+        let health = |verdict| self.health(verdict, failure.cause.clone(), failure.remedy.clone());
+
         match failure.class {
-            FailureClass::Unsent | FailureClass::Transient | FailureClass::Unclear => {
-                self.health(Verdict::Retrying, cause, remedy)
-            }
-            FailureClass::Throttled => self.health(Verdict::Throttled, cause, remedy),
-            FailureClass::UnknownRefusal => self.health(Verdict::Retrying, cause, remedy),
+            FailureClass::Unsent
+            | FailureClass::Transient
+            | FailureClass::Unclear
+            | FailureClass::UnknownRefusal => health(Verdict::Retrying),
+            FailureClass::Throttled => health(Verdict::Throttled),
             FailureClass::ConfigRefused => {
-                // Nobody can correct a client that Evermint registered, but a login replaces it.
-                let mut health = if self.kind_of(failure) == FailureKind::InvalidClient
-                    && self
-                        .state
-                        .has_dynamic_client(refresh.connector().unwrap_or(credential.id.provider))
-                {
-                    let remedy = "the issuer no longer knows the client that Evermint registered; log in again to register a new one";
-                    self.health(Verdict::NeedsReauthorization, cause, remedy.to_owned())
-                } else {
-                    self.health(Verdict::Misconfigured, cause, remedy)
-                };
-                if refresh.health.verdict == health.verdict {
-                    health.since = refresh.health.since;
-                }
-                let is_confirmed = health.since + refresh::REFUSAL_CONFIRMATION <= self.stamp.at;
-                let is_served = served(credential).is_some_and(|s| s.expires_at > self.stamp.at);
-                health.is_final = is_confirmed && !is_served;
-                health
+                self.diagnose_configuration(credential, refresh, failure)
             }
             FailureClass::GrantRefused => {
-                let cause = match &refresh.lost {
-                    Some(lost) => format!("{cause}; an earlier mint was lost: {}", named(lost)),
-                    None => cause,
-                };
-                let mut health = self.health(Verdict::NeedsReauthorization, cause, remedy);
+                let mut health = health(Verdict::NeedsReauthorization);
+                if let Some(lost) = &refresh.lost {
+                    let cause = &failure.cause;
+                    health.cause = format!("{cause}; an earlier mint was lost: {}", named(lost));
+                }
                 health.is_final = true;
                 health
             }
         }
+    }
+
+    /// The health of a refresh whose configuration was refused.
+    fn diagnose_configuration(
+        &self,
+        credential: &Credential,
+        refresh: &Refresh,
+        failure: &Failure,
+    ) -> Health {
+        // An operator cannot correct a client that Evermint registered dynamically, but a new login replaces it.
+        let client_owner = refresh.connector().unwrap_or(credential.id.provider);
+        let needs_new_client = self.kind_of(failure) == FailureKind::InvalidClient
+            && self.state.has_dynamic_client(client_owner);
+
+        let cause = failure.cause.clone();
+        let mut health = if needs_new_client {
+            let remedy = "the issuer no longer knows the client that Evermint registered; \
+                          log in again to register a new one";
+            self.health(Verdict::NeedsReauthorization, cause, remedy.to_owned())
+        } else {
+            self.health(Verdict::Misconfigured, cause, failure.remedy.clone())
+        };
+        if refresh.health.verdict == health.verdict {
+            health.since = refresh.health.since;
+        }
+
+        // Retries stop only when the refusal has persisted and there is no valid token left to serve.
+        let is_confirmed = health.since + refresh::REFUSAL_CONFIRMATION <= self.stamp.at;
+        let is_served = served(credential).is_some_and(|s| s.expires_at > self.stamp.at);
+        health.is_final = is_confirmed && !is_served;
+        health
     }
 
     pub(super) fn health(&self, verdict: Verdict, cause: String, remedy: String) -> Health {
@@ -479,6 +551,7 @@ impl Tx<'_> {
             unrecorded = std::mem::take(&mut refresh.unrecorded);
             self.put_credential(credential);
         }
+
         self.audit_routine(AuditEvent::Mint {
             credential: id.clone(),
             ticket: ticket.id,
@@ -491,12 +564,40 @@ impl Tx<'_> {
     }
 }
 
+/// Checks that the trial of a new grant may start. It does not wait for a mint in doubt, which used the old grant,
+/// but it keeps the record of that mint.
+fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(), Refusal> {
+    let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
+    let mut doubt = match &credential.phase {
+        Phase::Idle => return Ok(()),
+        Phase::Ticketed(_) => return Err(Refusal::TicketOutstanding),
+        Phase::InDoubt(doubt) => doubt.as_ref().clone(),
+    };
+
+    // A journal has one entry per credential, so a trial on the same replica overwrites that of the mint in doubt.
+    if doubt.ticket.owner == command.owner && !doubt.is_lost() {
+        let not_before = doubt.until;
+        doubt.prospect = Prospect::Lost { not_before };
+    }
+
+    if let Some(trial) = refresh.changes.as_mut().and_then(|c| c.trial.as_mut()) {
+        trial.doubt = Some(doubt);
+    }
+    Ok(())
+}
+
 /// Whether a failed mint gets no audit record: after [`FAILURES_RECORDED`] equal failures, a record is written
 /// only each time their number doubles.
 fn repeats(refresh: &Refresh, failure: &Failure) -> bool {
     refresh.failures > FAILURES_RECORDED
         && !refresh.failures.is_power_of_two()
         && refresh.health.cause == failure.cause
+}
+
+/// Closes a ticket, and records its outcome for [`settled_before`].
+fn settle(credential: &mut Credential, ticket: TicketId, end: TicketEnd) {
+    credential.phase = Phase::Idle;
+    credential.settled = Some(Settled { ticket, end });
 }
 
 /// The answer for a ticket that is already settled: the same as the first time.
@@ -510,7 +611,17 @@ fn settled_before(credential: &Credential, ticket: TicketId) -> Option<Outcome> 
     })
 }
 
-fn is_of_phase(credential: &Credential, ticket: TicketId) -> bool {
+/// The time until the new token or any of the material expires. If the refresh token expires before the access
+/// token, the next mint has to come before that.
+fn shortest_lifetime_ms(refresh: &Refresh, sent_at: UnixMs, token_lifetime_ms: u64) -> u64 {
+    refresh
+        .learned_expiries
+        .values()
+        .map(|expiry| millis(expiry.at.since(sent_at)))
+        .fold(token_lifetime_ms, u64::min)
+}
+
+fn is_open_ticket(credential: &Credential, ticket: TicketId) -> bool {
     credential.open_ticket().is_some_and(|t| t.id == ticket)
 }
 

@@ -1,12 +1,11 @@
 //! The one function that changes the replicated state.
 //!
-//! [`apply`] is total: it refuses, it never fails. It reads no clock: time is the leader's stamp,
-//! clamped so that it never runs back. It returns the keys of the records that it wrote or
-//! removed; they tell the store what to persist and the readers what to look at again.
+//! [`apply`] can refuse a command, but it cannot fail. It reads no clock: the time is the leader's timestamp,
+//! clamped so that it never goes backwards. It returns the keys of the records that it wrote or removed, which
+//! tell the store what to persist and the readers what to reload.
 //!
-//! Each family of commands has a file: `admission`, `audit`, `client`, `cluster`, `connector`, `keys`,
-//! `provider`, `profile`, `refresh`, `route`, `sandbox`, `mint`, the mint protocol, and
-//! `revocation`. `change` keeps working grants, and `doubt` plans retries. `restart` begins a cluster again from a saved state.
+//! `Tx::execute` passes each command to its handler, and each family of commands has a module. Start with `mint`,
+//! which implements the mint protocol.
 
 mod audit;
 mod client;
@@ -30,6 +29,7 @@ use std::sync::Arc;
 
 pub use cluster::restart::{Restart, Restarted, restart};
 
+use self::refresh::change::Testing;
 use crate::audit::Origin;
 use crate::command::{Answer, Command, Done, Kind, Outcome, Proposal, Refusal};
 use crate::credential::{Credential, Value};
@@ -41,7 +41,7 @@ use crate::state::{ANSWERS_MAX, State};
 use crate::time::{Stamp, UnixMs};
 use crate::version::Feature;
 
-/// Applies one proposal, stamped `at` by the leader. Gives its answer and the keys of the
+/// Applies one proposal, stamped `at` by the leader. Returns its answer and the keys of the
 /// records that it wrote or removed, in order.
 ///
 /// A command that panics is answered with [`Refusal::Internal`] and changes nothing: every replica
@@ -56,29 +56,39 @@ pub fn apply_all(state: &mut State, proposals: &[Proposal], at: UnixMs) -> (Vec<
     apply_by(state, proposals, at, |tx, command| tx.execute(command))
 }
 
-/// After a clone of the state, the next change copies parts of each changed map. So the state is not saved before
-/// each command: a refused command is undone by applying the accepted ones again, each at most once.
+/// Applies `proposals` with `execute`, and rolls back those that are refused.
+///
+/// Saving the state before every command would be slow, because the first change after a clone copies parts of each
+/// map that it touches. Instead, a rollback restores the last saved state and replays the commands accepted since.
 fn apply_by(
     state: &mut State,
     proposals: &[Proposal],
     at: UnixMs,
     execute: impl Fn(&mut Tx<'_>, &Command) -> Outcome,
 ) -> (Vec<Answer>, Vec<Key>) {
-    let (mut saved, mut saved_before) = (state.clone(), 0);
-    let (mut answers, mut touched) = (Vec::with_capacity(proposals.len()), Vec::new());
+    let mut saved = state.clone();
+    let mut first_unsaved = 0;
+    let mut answers = Vec::with_capacity(proposals.len());
+    let mut touched = Vec::new();
+
     for (n, proposal) in proposals.iter().enumerate() {
         let (answer, keys) = try_apply(state, proposal, at, &execute).unwrap_or_else(|refusal| {
             state.clone_from(&saved);
-            for accepted in &proposals[saved_before..n] {
+            for accepted in &proposals[first_unsaved..n] {
                 try_apply(state, accepted, at, &execute).expect("apply is deterministic");
             }
             let refused = Tx::begin(state, proposal, at).finish(proposal, Err(refusal));
-            (saved, saved_before) = (state.clone(), n + 1);
+
+            // Saving here ensures that no command is replayed more than once.
+            saved = state.clone();
+            first_unsaved = n + 1;
             refused
         });
+
         answers.push(answer);
         touched.extend(keys);
     }
+
     touched.sort_unstable();
     touched.dedup();
     (answers, touched)
@@ -92,15 +102,18 @@ fn try_apply(
     execute: impl Fn(&mut Tx<'_>, &Command) -> Outcome,
 ) -> Result<(Answer, BTreeSet<Key>), Refusal> {
     let mut tx = Tx::begin(state, proposal, at);
+
+    // A retried proposal gets its original answer, and is not executed again.
     if let Some(answer) = tx.state.answers.get(&proposal.request) {
         return Ok((answer.as_ref().clone(), tx.touched));
     }
     if tx.may_have_forgotten(proposal) {
         return Ok(tx.finish(proposal, Err(Refusal::TooOld)));
     }
+
     match catch_unwind(AssertUnwindSafe(|| execute(&mut tx, &proposal.command))) {
         Err(_) => Err(Refusal::Internal),
-        // No record changed, so the counters in `Meta` must not change either.
+        // Only `Meta` is marked, as it is for every command. Roll back, in case the handler changed its counters.
         Ok(Err(refusal)) if tx.touched.len() == 1 => Err(refusal),
         Ok(outcome) => Ok(tx.finish(proposal, outcome)),
     }
@@ -127,10 +140,16 @@ impl<'a> Tx<'a> {
         if self.state.answers.len() < ANSWERS_MAX || !self.state.has(Feature::ForgottenAnswers) {
             return false;
         }
-        let oldest = self.state.answer_order.get_min();
-        let span = proposal.request.made_after().zip(oldest);
-        span.is_some_and(|(made_after, (oldest, _))| made_after.0 + 1 < oldest.0)
-            && !is_idempotent(&proposal.command)
+
+        let Some(made_after) = proposal.request.made_after() else {
+            return false;
+        };
+        let Some((oldest_answer, _)) = self.state.answer_order.get_min() else {
+            return false;
+        };
+
+        let earliest_position = made_after.0 + 1;
+        earliest_position < oldest_answer.0 && !is_idempotent(&proposal.command)
     }
 
     fn finish(mut self, proposal: &Proposal, outcome: Outcome) -> (Answer, BTreeSet<Key>) {
@@ -185,6 +204,7 @@ impl Tx<'_> {
         if self.state.meta.settings.is_none() && !matches!(command, Command::Bootstrap(_)) {
             return Err(Refusal::NotBootstrapped);
         }
+
         match command {
             Command::Bootstrap(c) => self.bootstrap(c),
             Command::RegisterReplica(c) => self.register_replica(c),
@@ -266,8 +286,8 @@ impl Tx<'_> {
             Command::ReplaceClusterCa(c) => self.replace_cluster_ca(c),
             Command::AdvanceClusterCa(c) => self.advance_cluster_ca(c),
             Command::RecordRenewal(c) => self.record_renewal(c),
-            Command::ReplaceGrant(c) => self.replace_grant(c, false),
-            Command::AmendRefresh(c) => self.amend_refresh(c, false),
+            Command::ReplaceGrant(c) => self.replace_grant(c, Testing::IfWorking),
+            Command::AmendRefresh(c) => self.amend_refresh(c, Testing::IfWorking),
             Command::ApplyPlan(c) => self.apply_plan(c),
             Command::RenameProvider(c) => self.rename_provider(c),
             Command::AssignSet(c) => self.assign_set(c),
@@ -308,10 +328,12 @@ impl Tx<'_> {
         {
             credential.inherit_trouble(was);
         }
+
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.update(&credential);
         let credential = Arc::new(credential);
         let was = self.state.credentials.insert(id, Arc::clone(&credential));
+
         self.index_tokens(was.as_deref(), Some(&credential));
         self.tell_webhooks(was.as_deref(), Some(&credential));
         self.tell_family(was.as_deref(), &credential);
@@ -322,9 +344,11 @@ impl Tx<'_> {
         self.touched.insert(Key::Credential(id.clone()));
         self.state.tickets.remove(id);
         let was = self.state.credentials.remove(id);
+
         self.index_tokens(was.as_deref(), None);
         self.tell_webhooks(was.as_deref(), None);
         self.track_replaced(was.as_deref(), None);
+
         if !id.key.is_derived() {
             self.drop_spares(id, 0);
         }
@@ -352,6 +376,7 @@ impl Tx<'_> {
         self.touched.insert(Key::Answer(request));
         self.state.answer_order.insert(answer.position, request);
         self.state.answers.insert(request, Arc::new(answer.clone()));
+
         while self.state.answers.len() > ANSWERS_MAX {
             let Some((position, oldest)) = self.state.answer_order.get_min().cloned() else {
                 break;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::provider::check_count;
+use super::refresh::change::Testing;
 use super::{Tx, check_version};
 use crate::change::NO_LOGIN;
 use crate::command::{ApplyPlan, Command, Done, Kind, Outcome, Refusal, RenameProvider, Waiting};
@@ -77,11 +78,16 @@ impl Tx<'_> {
         plan: &ApplyPlan,
         steps: impl IntoIterator<Item = &'c Command>,
     ) -> Outcome {
-        steps.into_iter().try_fold(Done::Ok, |_, step| match step {
-            Command::ReplaceGrant(c) => {
-                self.replace_grant(c, plan.tested.contains(&c.configure.credential))
+        let testing = |id: &CredentialId| {
+            if plan.tested.contains(id) {
+                Testing::Always
+            } else {
+                Testing::IfWorking
             }
-            Command::AmendRefresh(c) => self.amend_refresh(c, plan.tested.contains(&c.credential)),
+        };
+        steps.into_iter().try_fold(Done::Ok, |_, step| match step {
+            Command::ReplaceGrant(c) => self.replace_grant(c, testing(&c.configure.credential)),
+            Command::AmendRefresh(c) => self.amend_refresh(c, testing(&c.credential)),
             step => self.execute(step),
         })
     }

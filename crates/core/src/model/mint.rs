@@ -221,9 +221,12 @@ impl Failure {
     /// The failure of a mint whose token has an [excess](Minted::excess).
     pub fn of_excess(cause: &str) -> Self {
         Self {
-            class: FailureClass::ConfigRefused, kind: FailureKind::Other,
+            class: FailureClass::ConfigRefused,
+            kind: FailureKind::Other,
             cause: cause.to_owned(),
-            remedy: "this issuer does not narrow tokens in this way: ask for what it grants, or restrict the sandbox with --access".to_owned(),
+            remedy: "this issuer does not narrow tokens in this way: ask for \
+                     what it grants, or restrict the sandbox with --access"
+                .to_owned(),
             retry_after_ms: None,
         }
     }

@@ -41,7 +41,7 @@ use crate::time::UnixMs;
 use crate::webhook::Webhooks;
 use crate::{encoding, version};
 
-/// Number of stored answers, which prevent a repeated proposal from being applied twice. A proposal that is older
+/// The number of answers that are kept, so that a retried proposal is not applied twice. A proposal that is older
 /// than all of them is refused: see [`RequestId::after`].
 pub const ANSWERS_MAX: usize = 4096;
 
@@ -62,7 +62,7 @@ pub struct State {
     pub credentials: OrdMap<CredentialId, Arc<Credential>>,
     /// Inference routes.
     pub routes: OrdMap<(Workspace, Name), Arc<Route>>,
-    /// Data of workspaces in addition to their objects.
+    /// Metadata per workspace.
     pub workspaces: OrdMap<Workspace, Arc<WorkspaceMeta>>,
     /// All sandboxes.
     pub sandboxes: OrdMap<SandboxId, Arc<Sandbox>>,
@@ -74,7 +74,7 @@ pub struct State {
     pub signing_keys: OrdMap<SigningKeyId, Arc<SigningKey>>,
     /// Imported profiles. Built-in ones are not part of the state.
     pub profiles: OrdMap<(Scope, ProfileId), Arc<CustomProfile>>,
-    /// Webhooks and their waiting events.
+    /// Webhooks and their undelivered events.
     pub webhooks: Webhooks,
     /// The cluster CA, if there is one.
     pub cluster_ca: Option<Arc<ClusterCa>>,
@@ -82,7 +82,7 @@ pub struct State {
     pub issuer: Option<Arc<ClusterIssuer>>,
     /// Join tokens for new replicas.
     pub join_tokens: OrdMap<JoinTokenId, Arc<JoinToken>>,
-    /// Open and ended revocations.
+    /// Pending and completed revocations.
     pub revocations: OrdMap<RevocationId, Arc<Revocation>>,
     /// All OAuth clients.
     pub clients: OrdMap<ClientId, Arc<OAuthClient>>,
@@ -151,7 +151,7 @@ pub struct Meta {
     pub lineage: Lineage,
     /// `None` before the bootstrap.
     pub settings: Option<Settings>,
-    /// A field that only the pretended next version knows.
+    /// A field that only the simulated next version has, for upgrade tests.
     #[cfg(feature = "next-version")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<u64>,
@@ -207,7 +207,7 @@ impl Meta {
 pub struct Replica {
     /// The Raft id.
     pub id: ReplicaId,
-    /// The data directory.
+    /// Identifies the data directory of the replica.
     pub installation: InstallationId,
     /// The address for other replicas: `host:port`.
     pub peer_address: String,
@@ -217,7 +217,7 @@ pub struct Replica {
     pub joined_at: UnixMs,
 }
 
-/// Data of a workspace in addition to its objects.
+/// The metadata of a workspace.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkspaceMeta {
     /// The log position of the newest deletion of a route.
@@ -243,7 +243,7 @@ fn encoded<K: Ord, V: Serialize>(map: &OrdMap<K, Arc<V>>, id: &K) -> Option<Vec<
 }
 
 impl State {
-    /// Whether all replicas know a feature, so that it may be used.
+    /// Whether all replicas support a feature, so that it may be used.
     pub fn has(&self, feature: version::Feature) -> bool {
         self.meta.feature_level >= feature.level()
     }
@@ -312,7 +312,7 @@ impl State {
         })
     }
 
-    /// The revocations of one credential, which may be deleted; the oldest is first.
+    /// The revocations of one credential, oldest first. The credential itself may have been deleted.
     pub fn revocations_of<'a>(
         &'a self,
         credential: &'a CredentialId,
@@ -380,23 +380,31 @@ impl State {
     }
 
     pub(crate) fn put_provider(&mut self, id: ProviderId, provider: Provider) {
+        // Inserting copies part of a shared index even if the entry is unchanged, so both branches look it up first.
         let name = (provider.workspace.clone(), provider.name.clone());
-        // An insertion copies a part of the index, also if it changes nothing.
         if let Some(connection) = &provider.connection {
             let user = (connection.connector, connection.user.clone());
             if self.connections.get(&user) != Some(&id) {
                 self.connections.insert(user, id);
             }
         } else if self.provider_names.get(&name) != Some(&id) {
-            if let Some(former) = self.providers.get(&id) {
-                let former = (former.workspace.clone(), former.name.clone());
-                if self.provider_names.get(&former) == Some(&id) {
-                    self.provider_names.remove(&former);
-                }
-            }
+            self.unindex_provider_name(id);
             self.provider_names.insert(name, id);
         }
+
         put(&mut self.providers, id, provider);
+    }
+
+    /// Removes the name under which a provider is currently stored, unless another provider has taken that name.
+    fn unindex_provider_name(&mut self, id: ProviderId) {
+        let Some(stored) = self.providers.get(&id) else {
+            return;
+        };
+
+        let name = (stored.workspace.clone(), stored.name.clone());
+        if self.provider_names.get(&name) == Some(&id) {
+            self.provider_names.remove(&name);
+        }
     }
 
     pub(crate) fn put_sandbox(&mut self, id: SandboxId, sandbox: Sandbox) {
@@ -448,8 +456,11 @@ impl State {
 
     /// The keys of all records in order.
     pub fn keys(&self) -> impl Iterator<Item = Key> + '_ {
-        let (routes, profiles) = (self.routes.keys().cloned(), self.profiles.keys().cloned());
-        let (events, retired) = (self.webhooks.events.keys(), self.spent.retired.keys());
+        let routes = self.routes.keys().cloned();
+        let profiles = self.profiles.keys().cloned();
+        let events = self.webhooks.events.keys();
+        let retired = self.spent.retired.keys();
+
         std::iter::once(Key::Meta)
             .chain(self.data_keys.keys().map(|id| Key::DataKey(*id)))
             .chain(self.replicas.keys().map(|id| Key::Replica(*id)))
@@ -511,13 +522,7 @@ impl State {
             Key::Replica(id) => put(&mut self.replicas, *id, read(key, bytes)?),
             Key::Shard(id) => put(&mut self.shards, *id, read(key, bytes)?),
             Key::Provider(id) => self.put_provider(*id, read(key, bytes)?),
-            Key::Credential(id) => {
-                let credential: Credential = read(key, bytes)?;
-                self.tickets.update(&credential);
-                let was = self.credentials.get(id).map(Arc::as_ref);
-                self.spent.update(was, Some(&credential));
-                self.credentials.insert(id.clone(), Arc::new(credential));
-            }
+            Key::Credential(id) => self.load_credential(id, read(key, bytes)?),
             Key::Route(workspace, name) => {
                 let id = (workspace.clone(), name.clone());
                 put(&mut self.routes, id, read(key, bytes)?);
@@ -552,6 +557,14 @@ impl State {
             Key::Login(id) => put(&mut self.logins, *id, read(key, bytes)?),
         }
         Ok(())
+    }
+
+    /// Adds a stored credential, and rebuilds its entries in the indexes.
+    fn load_credential(&mut self, id: &CredentialId, credential: Credential) {
+        self.tickets.update(&credential);
+        let was = self.credentials.get(id).map(Arc::as_ref);
+        self.spent.update(was, Some(&credential));
+        self.credentials.insert(id.clone(), Arc::new(credential));
     }
 
     /// A hash of all records. Equal states have equal hashes.

@@ -63,7 +63,10 @@ impl Profile {
     pub fn tenancy(&self, spec: &RefreshSpec, settings: &Values, material: &Values) -> Tenancy<'_> {
         let is_placed = |key: &ConfigKey, settings: &Values| {
             let selected = spec.selected(self, settings, material);
-            matches!(&selected.token_url, TokenUrl::Template(url) if url.contains(&format!("{{{}}}", key.name)))
+            match &selected.token_url {
+                TokenUrl::Template(url) => url.contains(&format!("{{{}}}", key.name)),
+                _ => false,
+            }
         };
         let open = self.config.iter().enumerate().filter(|(_, key)| {
             matches!(

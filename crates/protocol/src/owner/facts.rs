@@ -70,14 +70,17 @@ impl Facts {
             .and_then(|c| state.shards.get(&c.shard))
             .filter(|a| a.replica == me.replica && a.session == me.session)
             .map(|a| a.epoch);
+
         let settings = state.settings();
         let mut budget = settings.mint_budget();
-        let (mut recovery_grace, mut grace) = (Duration::ZERO, None);
+        let mut recovery_grace = Duration::ZERO;
+        let mut grace = None;
         if let Some(credential) = credential.as_deref()
             && let Some((refresh, ..)) = credential.next_mint()
         {
             let limits = doubt::ticket_limits(state, credential, refresh);
             budget = Duration::from_millis(limits.budget_ms);
+
             let mut last_resort = UnixMs(0);
             if let Phase::InDoubt(doubt) = &credential.phase {
                 last_resort = doubt::last_resort(state, credential, doubt);
@@ -86,8 +89,10 @@ impl Facts {
                     recovery_grace = RECOVERY_GRACE.min(wait);
                 }
             }
+
             grace = GraceWindow::of(state, refresh).map(|window| (window, last_resort));
         }
+
         Self {
             position: state.meta.position,
             parent: derived::parent(state, id).cloned(),
@@ -108,6 +113,11 @@ impl Facts {
     pub(super) fn reconfigured(&self, flight: &Flight) -> bool {
         let credential = self.credential.as_ref();
         credential.is_none_or(|c| c.refresh_of(flight.epoch).is_none())
+    }
+
+    /// Whether a running mint can be aborted: its configuration has changed, and no revocation needs its tokens.
+    pub(super) fn is_result_unwanted(&self, flight: &Flight) -> bool {
+        self.reconfigured(flight) && !self.revoked.contains(&flight.ticket)
     }
 
     /// The derived credential that gets the next token, if it is due before the credential itself.
@@ -133,7 +143,12 @@ impl Facts {
 
     /// The time of the next mint, as seen at `now`.
     pub(super) fn due_at(&self, now: UnixMs) -> Option<UnixMs> {
-        let credential = self.credential.as_ref().filter(|c| !c.borrows_tickets())?;
+        let credential = self.credential.as_ref()?;
+        if credential.borrows_tickets() {
+            // The owner of its parent mints for it.
+            return None;
+        }
+
         let (due, _) = self.next_borrower().unwrap_or(credential).due()?;
         Some(match self.grace {
             Some((window, last_resort)) if now > window.last_start => due.max(last_resort),

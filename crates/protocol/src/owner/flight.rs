@@ -37,15 +37,23 @@ impl Flight {
         let credential = facts.credential.as_deref()?;
         let shard_epoch = facts.owned?;
         let (refresh, _, reason) = credential.next_mint()?;
+
         let borrower = facts.next_borrower();
         let borrowed = borrower.and_then(|child| child.due());
         let reason = borrowed.map_or(reason, |(_, reason)| reason);
+
         let due = facts.due_at(now.cluster)?;
+        let is_due = due + clock_lead <= now.cluster;
+        let awaits_recovery = now.contact_duration < facts.recovery_grace;
+        if !is_due || awaits_recovery {
+            return None;
+        }
+
+        // A retry that starts within the issuer's grace period must also be sent within it.
         let window = facts.grace.map(|(window, _)| window);
         let window = window.filter(|window| now.cluster <= window.last_start);
-        let is_due =
-            due + clock_lead <= now.cluster && facts.recovery_grace <= now.contact_duration;
-        is_due.then(|| Self {
+
+        Some(Self {
             ticket: fresh(),
             attempt: credential.attempt.next(),
             shard_epoch,

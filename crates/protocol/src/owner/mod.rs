@@ -2,7 +2,7 @@
 //!
 //! [`Owner::step`] takes an event, the time, and facts from the replicated state, and returns actions.
 //! It is *level-triggered*: an event only says that something may have changed; decisions are based on
-//! the facts. The match over (stage, event) is the complete specification. It guarantees:
+//! the facts. The match over (stage, event) in `transition` is the complete specification. It guarantees:
 //!
 //! - A ticket is requested only when the issuer admits a request, so an issuer that does not answer, or that is busy,
 //!   costs the log nothing.
@@ -225,7 +225,7 @@ impl Owner {
         self.stage == OwnerStage::Waiting
             && self.writing_since.is_none()
             && facts.owned.is_none()
-            && facts.position >= self.min_position
+            && self.is_caught_up(facts)
             && self.unsettled(facts).is_none()
     }
 
@@ -236,7 +236,7 @@ impl Owner {
             && self.writing_since.is_none()
             && self.journal.is_none()
             && !self.is_queued
-            && facts.position >= self.min_position
+            && self.is_caught_up(facts)
             && self.unsettled(facts).is_none()
     }
 
@@ -261,33 +261,57 @@ impl Owner {
         fresh: impl FnOnce() -> TicketId,
     ) -> Vec<Action> {
         let mut out = Vec::new();
-        let mono = now.clocks.mono;
-        if event == Event::Woken {
+        self.observe(&event, now.clocks.mono, facts);
+        self.is_queued = false;
+
+        self.stage = self.transition(event, now, facts, &mut out);
+        if self.stage == OwnerStage::Waiting {
+            self.start_due(now, facts, fresh, &mut out);
+        }
+
+        self.set_timer(now, facts, &mut out);
+        out
+    }
+
+    /// Updates what the owner tracks in every stage: its timer, the speed of the journal, and the lead of its clock.
+    fn observe(&mut self, event: &Event, now: MonoMs, facts: &Facts) {
+        if *event == Event::Woken {
             self.wake = None;
         }
+
         if matches!(event, Event::Journalled(_))
             && let Some(since) = self.writing_since.take()
         {
-            self.is_journal_slow = mono.since(since) >= JOURNAL_WAIT;
+            self.is_journal_slow = now.since(since) >= JOURNAL_WAIT;
         }
-        let is_journal_late = self.journal_deadline().is_some_and(|at| at <= mono);
-        if let Some(clock_lead) = self
-            .stage
-            .flight()
-            .and_then(|flight| facts.clock_lead(flight))
+
+        if let Some(flight) = self.stage.flight()
+            && let Some(clock_lead) = facts.clock_lead(flight)
         {
             self.clock_lead = clock_lead;
         }
-        self.is_queued = false;
+    }
+
+    /// Takes the current stage, and returns the stage that follows it after `event`.
+    fn transition(
+        &mut self,
+        event: Event,
+        now: Now,
+        facts: &Facts,
+        out: &mut Vec<Action>,
+    ) -> OwnerStage {
+        let mono = now.clocks.mono;
+        let is_journal_late = self.journal_deadline().is_some_and(|at| at <= mono);
         let stage = std::mem::replace(&mut self.stage, OwnerStage::Waiting);
-        self.stage = match (stage, event) {
+
+        match (stage, event) {
             // Request a ticket. If a request that was given up is granted later, the ticket is abandoned in the
             // stage `Waiting`, because the journal has no entry for it.
             (OwnerStage::Requesting(flight), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
                 match answer.outcome {
                     Ok(Done::Granted { attempt }) if attempt == flight.attempt => {
-                        self.journal_sending(flight, now, facts, &mut out)
+                        self.journal_sending(flight, now, facts, out)
                     }
                     Ok(_) | Err(_) => self.back_off(mono, flight.ticket, OwnerStage::Waiting),
                 }
@@ -305,11 +329,11 @@ impl Owner {
             (OwnerStage::GrantUnknown(flight), Event::Changed | Event::Woken) => {
                 if facts.is_current(flight.ticket) {
                     self.min_position = self.min_position.max(facts.position);
-                    self.journal_sending(flight, now, facts, &mut out)
+                    self.journal_sending(flight, now, facts, out)
                 } else if flight.is_over(now, facts) {
                     OwnerStage::Waiting
                 } else if mono >= self.retry_at {
-                    self.request(flight, &mut out)
+                    self.request(flight, out)
                 } else {
                     OwnerStage::GrantUnknown(flight)
                 }
@@ -317,28 +341,14 @@ impl Owner {
 
             // Run the mint.
             (OwnerStage::JournalingRequest(flight), Event::Journalled(Ok(()))) => {
-                match self.ready(&flight, now, facts) {
-                    Some(credential) => {
-                        self.failures = 0;
-                        out.push(Action::Mint(MintTask {
-                            ticket: flight.ticket,
-                            granted_by: self.min_position,
-                            deadline: flight.deadline,
-                            derivation: facts.derivation(&credential, flight.borrower.as_ref()),
-                            credential,
-                        }));
-                        let aborted = false;
-                        OwnerStage::Minting { flight, aborted }
-                    }
-                    None => self.abandon(flight.ticket, &mut out),
-                }
+                self.start_mint(flight, now, facts, out)
             }
             (OwnerStage::JournalingRequest(flight), Event::Journalled(Err(JournalFailed))) => {
-                let next = self.abandon(flight.ticket, &mut out);
+                let next = self.abandon(flight.ticket, out);
                 self.back_off(mono, flight.ticket, next)
             }
             (OwnerStage::JournalingRequest(flight), _) if is_journal_late => {
-                self.abandon(flight.ticket, &mut out)
+                self.abandon(flight.ticket, out)
             }
             (
                 OwnerStage::Minting {
@@ -346,10 +356,12 @@ impl Owner {
                     aborted: false,
                 },
                 Event::Changed | Event::Woken,
-            ) if facts.reconfigured(&flight) && !facts.revoked.contains(&flight.ticket) => {
+            ) if facts.is_result_unwanted(&flight) => {
                 out.push(Action::AbortMint);
-                let aborted = true;
-                OwnerStage::Minting { flight, aborted }
+                OwnerStage::Minting {
+                    flight,
+                    aborted: true,
+                }
             }
             (OwnerStage::Minting { flight, .. }, Event::Minted(Err(failure))) => {
                 let credential = self.credential.clone();
@@ -359,11 +371,11 @@ impl Owner {
                     ticket,
                     failure,
                 });
-                self.settle(ticket, end, &mut out)
+                self.settle(ticket, end, out)
             }
             (OwnerStage::Minting { flight, .. }, Event::Minted(Ok(mint))) => {
                 let response = Progress::Response(mint.clone());
-                self.record(flight.ticket, response, mono, &mut out);
+                self.record(flight.ticket, response, mono, out);
                 OwnerStage::JournalingResponse(flight, Box::new(mint))
             }
 
@@ -372,7 +384,7 @@ impl Owner {
                 if is_journal_late || matches!(event, Event::Journalled(_)) =>
             {
                 let end = mint.commit(self.credential.clone(), flight.ticket);
-                self.settle(flight.ticket, end, &mut out)
+                self.settle(flight.ticket, end, out)
             }
             (OwnerStage::Settling(ticket, _), Event::Proposed(Ok(answer))) => {
                 self.min_position = self.min_position.max(answer.position);
@@ -385,10 +397,10 @@ impl Owner {
                 self.back_off(mono, ticket, OwnerStage::Unsettled(ticket, end))
             }
             (OwnerStage::Unsettled(ticket, end), Event::Changed | Event::Woken) => {
-                if facts.position >= self.min_position && !facts.is_open(ticket) {
+                if self.is_caught_up(facts) && !facts.is_open(ticket) {
                     OwnerStage::Waiting
                 } else if mono >= self.retry_at {
-                    self.settle(ticket, *end, &mut out)
+                    self.settle(ticket, *end, out)
                 } else {
                     OwnerStage::Unsettled(ticket, end)
                 }
@@ -396,12 +408,7 @@ impl Owner {
 
             // The event is irrelevant in this stage.
             (stage, _) => stage,
-        };
-        if self.stage == OwnerStage::Waiting {
-            self.start_due(now, facts, fresh, &mut out);
         }
-        self.set_timer(now, facts, &mut out);
-        out
     }
 
     /// In the stage `Waiting`: removes a settled journal entry, settles an open ticket, or starts a
@@ -413,18 +420,21 @@ impl Owner {
         fresh: impl FnOnce() -> TicketId,
         out: &mut Vec<Action>,
     ) {
-        if facts.position < self.min_position || self.writing_since.is_some() {
+        if !self.is_caught_up(facts) || self.writing_since.is_some() {
             return;
         }
+
         let credential = facts.credential.as_deref();
         let settled =
             |entry: &mut Box<JournalEntry>| recovery::is_settled(facts.position, credential, entry);
         if let Some(entry) = self.journal.take_if(settled) {
             out.push(Action::Forget(entry.ticket));
         }
+
         if now.clocks.mono < self.retry_at {
             return;
         }
+
         if let Some((ticket, end)) = self.unsettled(facts) {
             self.stage = self.settle(ticket, end, out);
         } else if let Some(flight) = Flight::due(now, self.clock_lead, facts, fresh) {
@@ -433,6 +443,11 @@ impl Owner {
                 self.stage = self.request(Box::new(flight), out);
             }
         }
+    }
+
+    /// Whether `facts` include the results of the commands that this owner has proposed.
+    fn is_caught_up(&self, facts: &Facts) -> bool {
+        facts.position >= self.min_position
     }
 
     /// The outcome of an open ticket of this replica for which no mint is running.
@@ -472,15 +487,47 @@ impl Owner {
         if self.ready(&flight, now, facts).is_none() {
             return self.abandon(flight.ticket, out);
         }
+
         self.record(flight.ticket, Progress::Sending, now.clocks.mono, out);
         OwnerStage::JournalingRequest(flight)
     }
 
+    /// Starts the request to the issuer, once `sending` is on disk.
+    fn start_mint(
+        &mut self,
+        flight: Box<Flight>,
+        now: Now,
+        facts: &Facts,
+        out: &mut Vec<Action>,
+    ) -> OwnerStage {
+        // Check again, because the journal write took time and the state may have changed meanwhile.
+        let Some(credential) = self.ready(&flight, now, facts) else {
+            return self.abandon(flight.ticket, out);
+        };
+
+        self.failures = 0;
+        out.push(Action::Mint(MintTask {
+            ticket: flight.ticket,
+            granted_by: self.min_position,
+            deadline: flight.deadline,
+            derivation: facts.derivation(&credential, flight.borrower.as_ref()),
+            credential,
+        }));
+        OwnerStage::Minting {
+            flight,
+            aborted: false,
+        }
+    }
+
     /// The credential, if the request may still be sent.
     fn ready(&self, flight: &Flight, now: Now, facts: &Facts) -> Option<Arc<Credential>> {
-        let ended = facts.position >= self.min_position && !facts.is_current(flight.ticket);
-        let stays = !ended && flight.deadline.has_room(now.clocks) && !facts.reconfigured(flight);
-        let credential = facts.credential.as_ref().filter(|_| stays)?;
+        // A state that has not caught up with the grant cannot show that the ticket was lost.
+        let is_ticket_lost = self.is_caught_up(facts) && !facts.is_current(flight.ticket);
+        if is_ticket_lost || !flight.deadline.has_room(now.clocks) || facts.reconfigured(flight) {
+            return None;
+        }
+
+        let credential = facts.credential.as_ref()?;
         Some(credential.in_epoch(flight.epoch))
     }
 
@@ -543,8 +590,19 @@ impl Owner {
             .saturating_mul(1 << self.failures.min(16))
             .min(longest);
         let spread = u32::try_from(ticket.0 % 1024).unwrap_or(0);
+
         self.failures = self.failures.saturating_add(1);
         self.retry_at = now + full / 2 + full / 2 * spread / 1024;
+    }
+
+    /// When this replica may request its next ticket; `None` if it does not own the shard or no mint is scheduled.
+    fn next_mint_at(&self, now: Now, facts: &Facts) -> Option<MonoMs> {
+        let due = facts.owned.and(facts.due_at(now.cluster))?;
+        let until_due = (due + self.clock_lead).since(now.cluster);
+        let until_recovered = facts.recovery_grace.saturating_sub(now.contact_duration);
+
+        let wait = until_due.max(until_recovered);
+        Some(self.retry_at.max(now.clocks.mono + wait))
     }
 
     /// Sets the timer for the next time-dependent step.
@@ -552,15 +610,10 @@ impl Owner {
         let mono = now.clocks.mono;
         let wake = match &self.stage {
             OwnerStage::Waiting if self.writing_since.is_some() => None,
-            OwnerStage::Waiting if facts.position < self.min_position => Some(mono + LAG_POLL),
+            OwnerStage::Waiting if !self.is_caught_up(facts) => Some(mono + LAG_POLL),
             OwnerStage::Waiting if self.unsettled(facts).is_some() => Some(self.retry_at),
             OwnerStage::Waiting if self.is_queued => None,
-            OwnerStage::Waiting => facts
-                .owned
-                .and(facts.due_at(now.cluster))
-                .map(|due| (due + self.clock_lead).since(now.cluster))
-                .map(|left| left.max(facts.recovery_grace.saturating_sub(now.contact_duration)))
-                .map(|left| self.retry_at.max(mono + left)),
+            OwnerStage::Waiting => self.next_mint_at(now, facts),
             OwnerStage::GrantUnknown(flight) => {
                 let end = mono + flight.deadline.remaining(now.clocks);
                 Some(self.retry_at.min(end))
@@ -573,7 +626,10 @@ impl Owner {
                 None
             }
         };
-        if let Some(at) = wake.filter(|_| wake != self.wake) {
+
+        if wake != self.wake
+            && let Some(at) = wake
+        {
             out.push(Action::WakeAt(at));
         }
         self.wake = wake;

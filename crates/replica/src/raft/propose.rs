@@ -1,5 +1,6 @@
-//! Proposals from any replica: written into the local log on the leader, or forwarded to it. The request id
-//! stays the same until the outcome is known or the time is over.
+//! Sends proposals to the Raft log. The leader writes them to its own log, and other replicas forward them to it.
+//!
+//! A retry uses the same request id as any attempt that may have taken effect, so `apply` recognizes the duplicate.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -26,21 +27,47 @@ use crate::network::quorum_read;
 use crate::raft::batch::{PROPOSALS_MAX, SubmitError};
 use crate::raft::forward::Forwarded;
 
-/// Delay between two tries, unless a leader is elected.
+/// The delay between two attempts. A change of leader cuts it short.
 const RETRY_EVERY: Duration = Duration::from_millis(50);
 
 /// The result of one attempt.
 enum AttemptOutcome<T> {
     Done(T),
-    /// The proposal certainly had no effect; it is repeated.
+    /// The proposal certainly had no effect; it is retried.
     NotApplied(String),
-    /// The proposal may have had an effect; it is repeated.
+    /// The proposal may have had an effect; it is retried.
     Unknown(String),
-    /// The proposal had no effect, and is not repeated.
+    /// The proposal had no effect, and is not retried.
     Refused(String),
 }
 
-/// Proposes `command` until its outcome is known or `timing.propose` is over.
+/// The request id that the attempts of one proposal share.
+#[derive(Clone, Copy)]
+struct Request {
+    id: RequestId,
+    /// Whether an attempt with this id may have taken effect.
+    may_be_applied: bool,
+}
+
+impl Request {
+    fn after(applied: Position) -> Self {
+        Self {
+            id: RequestId::after(applied, Uuid::new_v4().as_u128()),
+            may_be_applied: false,
+        }
+    }
+
+    /// Records the start of an attempt, and returns the request as it was before.
+    ///
+    /// The flag is set in advance, because [`retry`] can cancel an attempt that has already reached the leader.
+    fn begin_attempt(&mut self) -> Self {
+        let before = *self;
+        self.may_be_applied = true;
+        before
+    }
+}
+
+/// Proposes `command`, and retries until its outcome is known or `timing.propose` has elapsed.
 pub(crate) async fn propose(local: &Local, command: Command) -> Result<Answer, ProposeError> {
     propose_for(local, None, command).await
 }
@@ -51,7 +78,8 @@ pub(crate) async fn propose_for(
     by: Option<Origin>,
     command: Command,
 ) -> Result<Answer, ProposeError> {
-    let (needs, state) = (command.feature_level(), local.views.state());
+    let needs = command.feature_level();
+    let state = local.views.state();
     let has = state.meta.feature_level;
     if needs > has {
         return Ok(Answer {
@@ -59,44 +87,43 @@ pub(crate) async fn propose_for(
             outcome: Err(Refusal::FeatureLevel { needs, has }),
         });
     }
-    // The request id, and whether an attempt with it may have had an effect.
-    let request = Mutex::new((new_request(state.meta.position), false));
+
+    let request = &Mutex::new(Request::after(state.meta.position));
     drop(state);
-    let (request, by, command) = (&request, &by, &command);
+
+    let by = &by;
+    let command = &command;
     retry(local, |leader| async move {
-        let (id, was_sent) = {
-            let mut request = lock(request);
-            (request.0, std::mem::replace(&mut request.1, true))
-        };
+        let before = lock(request).begin_attempt();
         let proposal = Proposal {
             by: by.clone(),
-            request: id,
+            request: before.id,
             command: command.clone(),
         };
+
         match attempt(local, leader, proposal).await {
             AttemptOutcome::Done(Answer {
                 position,
                 outcome: Err(refusal @ Refusal::TooOld),
-            }) => match was_sent {
-                true => AttemptOutcome::Refused(refusal.to_string()),
-                // This replica is far behind, or very many proposals were waiting.
-                false => {
-                    *lock(request) = (new_request(position), false);
-                    AttemptOutcome::NotApplied(refusal.to_string())
+            }) => {
+                // With a new id, the command could be applied a second time.
+                if before.may_be_applied {
+                    return AttemptOutcome::Refused(refusal.to_string());
                 }
-            },
+
+                // The id was already too old when it first arrived: this replica is far behind, or many proposals
+                // were queued. Nothing was applied, so a new id is safe.
+                *lock(request) = Request::after(position);
+                AttemptOutcome::NotApplied(refusal.to_string())
+            }
             outcome @ AttemptOutcome::NotApplied(_) => {
-                lock(request).1 = was_sent;
+                lock(request).may_be_applied = before.may_be_applied;
                 outcome
             }
             outcome => outcome,
         }
     })
     .await
-}
-
-fn new_request(applied: Position) -> RequestId {
-    RequestId::after(applied, Uuid::new_v4().as_u128())
 }
 
 async fn attempt(local: &Local, leader: ReplicaId, proposal: Proposal) -> AttemptOutcome<Answer> {
@@ -108,6 +135,7 @@ async fn attempt(local: &Local, leader: ReplicaId, proposal: Proposal) -> Attemp
             Err(SubmitError::Unknown(problem)) => AttemptOutcome::Unknown(problem),
         };
     }
+
     if proposal.command.is_leader_only() {
         return AttemptOutcome::Refused("this replica is not the leader".to_owned());
     }
@@ -130,10 +158,12 @@ async fn ask_leader(local: &Local) -> Result<Position, ProposeError> {
                 Err(problem) => AttemptOutcome::NotApplied(problem),
             };
         }
+
         let mut client = match local.client(leader) {
             Ok(client) => client,
             Err(problem) => return AttemptOutcome::NotApplied(problem),
         };
+
         let envelope = local.peer_status.envelope(leader);
         match client.read_index(wire::ReadIndexRequest { envelope }).await {
             Ok(response) => match response.into_inner().result {
@@ -159,6 +189,7 @@ pub(crate) async fn receive(
     if proposals.len() > PROPOSALS_MAX {
         return Err(Status::invalid_argument("too many proposals in one call"));
     }
+
     let outcomes = proposals.iter().map(|proposal| async move {
         let result = Some(match submit_for(local, sender, proposal).await {
             Ok(answer) => Proposed::Answer(encode(&answer).into()),
@@ -190,10 +221,12 @@ async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Attem
         envelope: local.peer_status.envelope(leader),
         proposal: encode(proposal).into(),
     };
+
     let outcome = match local.forwarder.send(forwarded).await {
         Ok(outcome) => outcome,
-        Err(status) => return refused(&status),
+        Err(status) => return outcome_of_failed_call(&status),
     };
+
     match outcome.result {
         Some(Proposed::Answer(answer)) => match decode(&answer) {
             Ok(answer) => AttemptOutcome::Done(answer),
@@ -208,8 +241,8 @@ async fn forward(local: &Local, leader: ReplicaId, proposal: &Proposal) -> Attem
     }
 }
 
-/// Returns the result of a proposal whose call failed.
-fn refused(status: &Status) -> AttemptOutcome<Answer> {
+/// Decides whether a proposal may have taken effect although the call to the leader failed.
+fn outcome_of_failed_call(status: &Status) -> AttemptOutcome<Answer> {
     let problem = status.message().to_owned();
     match status.code() {
         _ if was_not_sent(status) => AttemptOutcome::NotApplied(problem),
@@ -222,7 +255,8 @@ fn refused(status: &Status) -> AttemptOutcome<Answer> {
     }
 }
 
-/// Repeats an attempt with the current leader until the time is over. An attempt ends when the leader changes.
+/// Retries `attempt` with the current leader until `timing.propose` has elapsed. A change of leader cancels the
+/// running attempt.
 async fn retry<T, F>(
     local: &Local,
     mut attempt: impl FnMut(ReplicaId) -> F,
@@ -231,8 +265,9 @@ where
     F: Future<Output = AttemptOutcome<T>>,
 {
     let deadline = Instant::now() + local.timing.propose;
-    let mut last = "no leader is known".to_owned();
-    let mut maybe = false;
+    let mut last_problem = "no leader is known".to_owned();
+    let mut may_be_applied = false;
+
     let problem = loop {
         let leader = local.leader();
         if let Some(leader) = leader {
@@ -242,25 +277,32 @@ where
                 }
                 _ = local.leader_changed(Some(leader)) => AttemptOutcome::Unknown("the leader changed".to_owned()),
             };
+
             match tried {
                 AttemptOutcome::Done(value) => return Ok(value),
-                AttemptOutcome::NotApplied(problem) => last = problem,
-                AttemptOutcome::Unknown(problem) => (maybe, last) = (true, problem),
+                AttemptOutcome::NotApplied(problem) => last_problem = problem,
+                AttemptOutcome::Unknown(problem) => {
+                    may_be_applied = true;
+                    last_problem = problem;
+                }
                 AttemptOutcome::Refused(problem) => break problem,
             }
         }
+
+        // Pause before the next attempt, unless the leader changes first.
         let pause = deadline.min(Instant::now() + RETRY_EVERY);
-        // Wait for the pause or a change, whichever comes first.
         let changed = timeout_at(pause, local.leader_changed(leader)).await;
         if Instant::now() >= deadline {
-            break last;
+            break last_problem;
         }
         if matches!(changed, Ok(false)) {
             break "the replica has stopped".to_owned();
         }
     };
-    Err(match maybe {
-        true => ProposeError::Unknown(problem),
-        false => ProposeError::Unavailable(problem),
-    })
+
+    if may_be_applied {
+        Err(ProposeError::Unknown(problem))
+    } else {
+        Err(ProposeError::Unavailable(problem))
+    }
 }

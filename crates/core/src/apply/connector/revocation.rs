@@ -94,13 +94,23 @@ impl Tx<'_> {
         let names = self.state.provider_names.iter();
         let mut own = names.filter(|((workspace, _), _)| *workspace == revocation.workspace);
         own.find_map(|((_, name), connector)| {
-            let other = self.state.sole_credential(self.state.connection(*connector, user)?)?;
+            let other = self
+                .state
+                .sole_credential(self.state.connection(*connector, user)?)?;
             let refresh = other.refresh.as_ref()?;
             let is_shared = other.id != revocation.id.credential
                 && refresh.config.has_app_of(&work.config)
-&& refresh.account().zip(work.account.as_deref()).is_none_or(|(a, b)| a == b)
+                && refresh
+                    .account()
+                    .zip(work.account.as_deref())
+                    .is_none_or(|(a, b)| a == b)
                 && (other.has_working_grant() || !refresh.health.is_final);
-            is_shared.then(|| format!("the issuer would also end the user's connection to {name}; the grant is revoked with that one"))
+            is_shared.then(|| {
+                format!(
+                    "the issuer would also end the user's connection to {name}; \
+                     the grant is revoked with that one"
+                )
+            })
         })
     }
 }

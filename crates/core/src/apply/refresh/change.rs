@@ -45,9 +45,17 @@ pub(crate) enum TrialEnd<'a> {
     Abandoned,
 }
 
+/// When the stored refresh is kept until a change to it has minted successfully.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Testing {
+    /// Only if the stored refresh has a working grant.
+    IfWorking,
+    /// Even if it has none.
+    Always,
+}
+
 impl Tx<'_> {
-    /// With `is_tested`, a refresh without a working grant stays as well, until the new one has minted.
-    pub(crate) fn replace_grant(&mut self, command: &ReplaceGrant, is_tested: bool) -> Outcome {
+    pub(crate) fn replace_grant(&mut self, command: &ReplaceGrant, testing: Testing) -> Outcome {
         let ReplaceGrant {
             ref configure,
             based_on,
@@ -71,6 +79,7 @@ impl Tx<'_> {
         if may_be_spent || credential.is_on_trial() {
             return Err(Refusal::TicketOutstanding);
         }
+        let is_tested = testing == Testing::Always;
         if !(is_tested || credential.has_working_grant()) {
             return self.configure_refresh(configure);
         }
@@ -107,7 +116,7 @@ impl Tx<'_> {
     }
 
     /// Keeps the epoch, so a running mint stays valid, and so does a doubt.
-    pub(crate) fn amend_refresh(&mut self, command: &AmendRefresh, is_tested: bool) -> Outcome {
+    pub(crate) fn amend_refresh(&mut self, command: &AmendRefresh, testing: Testing) -> Outcome {
         let (id, config) = (&command.credential, &command.config);
         let mut credential = self.credential(id)?;
         let is_working = credential.has_working_grant();
@@ -137,8 +146,8 @@ impl Tx<'_> {
             return changed(false);
         }
 
-        let can_return =
-            is_tested || (is_working && refresh.health.verdict != Verdict::Misconfigured);
+        let can_return = testing == Testing::Always
+            || (is_working && refresh.health.verdict != Verdict::Misconfigured);
 
         // An undo from before the upgrade means that the stored material is itself untested.
         let has_undo = refresh.changes.iter().any(|changes| changes.undo.is_some());
