@@ -50,7 +50,7 @@ pub(crate) fn review(
     let parent = derivation.parent.as_deref();
     let whole = parent.and_then(|parent| token(app, parent));
     if whole.is_some_and(|whole| whole.expose() == minted.token.expose()) {
-        let cause = "the issuer answered with the token that was to be narrowed";
+        let cause = "the issuer returned the original token instead of a narrowed one";
         minted.excess = Some(cause.to_owned());
     }
     if derivation.child.borrows_tickets() {

@@ -5,18 +5,15 @@ use std::future::ready;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use evermint_core::credential::Reason;
-use evermint_core::credential::{Credential, RefreshConfig};
+use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::derived::Derivation;
 use evermint_core::granted::{Granted, Scopes};
-use evermint_core::mint::FailureKind;
 use evermint_core::mint::{
-    Admission, DueMint, Failure, FailureClass, MintOrder, Minted, SealedMint,
+    Admission, DueMint, Failure, FailureClass, FailureKind, MintOrder, Minted, SealedMint,
 };
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::shared_grant::GrantToken;
-use evermint_core::spent::SOLE_TOKEN;
-use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
+use evermint_core::spent::{Fingerprint, REFRESH_TOKEN, SOLE_TOKEN};
 use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::millis;
 use evermint_core::version::Feature;
@@ -122,6 +119,7 @@ pub(crate) async fn run(
         { trace::ATTEMPT } = task.credential.attempt.0,
         { trace::REASON } = task.credential.ticket().map(|t| t.reason.as_str()),
     );
+
     async {
         let result = tokio::select! {
             result = guarded(app, &task, admission) => result,
@@ -130,6 +128,7 @@ pub(crate) async fn run(
                 "the mint was aborted because the refresh was reconfigured".to_owned(),
             )),
         };
+
         match &result {
             Ok(mint) => tracing::info!(lifetime_ms = mint.lifetime_ms, "minted"),
             Err(failure) => tracing::warn!(
@@ -171,23 +170,27 @@ async fn mint(
 ) -> Result<SealedMint, Failure> {
     let task = &with_ticket(app, task).await?;
     let order = order(app, task, admission)?;
+
     let key = task.credential.id.key.as_str();
     reach(Point::BeforeSend, key);
     let minted = app.minter.mint(order).await;
     let minted = minted.map_err(|failure| with_time_to_read(app, task, failure))?;
     check(Point::AfterAnswer, key).map_err(|e| failure(FailureClass::Unclear, e.to_string()))?;
+
     let tokens = fingerprints(app, &task.credential, &minted);
     let (subject, minted) = match &task.derivation {
         Some(derivation) => (&derivation.child, derived::review(app, derivation, minted)?),
         None => (&task.credential, minted),
     };
-    let sealed = seal(app, subject, cap_repeated_token(app, subject, minted))?;
-    let (spent, unused) = tokens.filter(|_| !sealed.new_material.is_empty()).unzip();
-    Ok(SealedMint {
-        spent,
-        unused: unused.flatten(),
-        ..sealed
-    })
+
+    let mut sealed = seal(app, subject, cap_repeated_token(app, subject, minted))?;
+    if !sealed.new_material.is_empty()
+        && let Some((spent, unused)) = tokens
+    {
+        sealed.spent = Some(spent);
+        sealed.unused = unused;
+    }
+    Ok(sealed)
 }
 
 /// Waits until the local state has the ticket, which says whether the mint tests an amendment.
@@ -219,7 +222,7 @@ async fn with_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failur
         });
     }
 
-    let cause = "the ticket has ended, or has not reached this replica in time";
+    let cause = "the mint's ticket is no longer valid, or has not reached this replica in time";
     Err(failure(FailureClass::Unsent, cause.to_owned()))
 }
 
@@ -227,10 +230,14 @@ async fn with_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failur
 /// time to read it.
 fn with_time_to_read(app: &AppState, task: &MintTask, mut failure: Failure) -> Failure {
     let stored = app.responses.get(&task.credential.id);
-    let mut refresh = task.credential.refresh.iter();
-    if stored.is_some_and(|response| response.ticket == task.ticket)
-        && refresh.any(|r| r.config.replay != ReplayPolicy::Safe)
-    {
+    let has_response = stored.is_some_and(|response| response.ticket == task.ticket);
+    let is_retry_risky = task
+        .credential
+        .refresh
+        .iter()
+        .any(|r| r.config.replay != ReplayPolicy::Safe);
+
+    if has_response && is_retry_risky {
         failure.retry_after_ms = Some(app.view.state().settings().doubt_wait_ms);
     }
     failure
@@ -242,14 +249,25 @@ fn fingerprints(
     credential: &Credential,
     minted: &Minted,
 ) -> Option<(Fingerprint, Option<Fingerprint>)> {
-    let (new, state) = (minted.new_material.get(REFRESH_TOKEN)?, app.view.state());
+    let new = minted.new_material.get(REFRESH_TOKEN)?;
+    let state = app.view.state();
     if !state.has(Feature::SpentTokens) {
         return None;
     }
+
     let old = refresh_token::of(&secrets(app, credential).ok()?)?;
-    let workspace = (!state.has(Feature::KnownTokens)).then_some(&credential.workspace);
-    let of = |token| app.keyring().fingerprint(workspace, token).ok();
-    Some((of(&old)?, of(new).filter(|_| workspace.is_none())))
+    if !state.has(Feature::KnownTokens) {
+        // At this feature level, fingerprints are per workspace and only the spent token has one.
+        let spent = app
+            .keyring()
+            .fingerprint(Some(&credential.workspace), &old)
+            .ok()?;
+        return Some((spent, None));
+    }
+
+    let spent = app.keyring().fingerprint(None, &old).ok()?;
+    let unused = app.keyring().fingerprint(None, new).ok();
+    Some((spent, unused))
 }
 
 /// The token by which other holders of this grant are recognized. A refresh token that rotates cannot be shared.
@@ -287,12 +305,14 @@ fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minte
     let Some((value, ticket)) = credential.value.as_ref().zip(credential.ticket()) else {
         return minted;
     };
+
     let current = value.outputs.get(key).and_then(|sealed| {
         let context = Context::value(&credential.id, key);
         app.keyring().open(&context, sealed).ok()
     });
     let is_repeated = current.is_some_and(|current| current.expose() == minted.token.expose());
-    if let Some(end) = value.expires_at.filter(|_| is_repeated) {
+
+    if is_repeated && let Some(end) = value.expires_at {
         let left = end.since(ticket.granted_at);
         minted.lifetime = Some(minted.lifetime.map_or(left, |lifetime| lifetime.min(left)));
     }
@@ -325,33 +345,44 @@ fn input(
     derivation: Option<&Derivation>,
 ) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
     let Some(derivation) = derivation else {
-        // The ticket says whether this mint tests an amendment, which is stored wherever the client is.
-        let amendment = credential.ticket().and_then(|ticket| ticket.amendment);
-        let amended = amendment.and_then(|asked| credential.amended(asked));
-        let credential = amended.as_ref().unwrap_or(credential);
-
-        let config = credential
-            .refresh
-            .as_ref()
-            .map(|r| r.config.as_ref().clone());
-        let (config, own) = (config.ok_or_else(deleted)?, secrets(app, credential)?);
-        // A connection that tests a change of its connector has all of that itself.
-        if !credential.is_connection() || credential.waiting().is_some() {
-            return Ok((config, own));
-        }
-        // The app's secrets are read for each mint, so that new ones apply to all connections at once.
-        let state = app.view.state();
-        let template = state.template_of(credential).ok_or_else(deleted)?;
-        let amended = amendment.and_then(|asked| template.amended(asked));
-        let template = amended.as_ref().unwrap_or(template);
-        let shared = &template.refresh.as_ref().ok_or_else(deleted)?.config;
-        let mut secrets = secrets(app, template)?;
-        secrets.extend(own);
-        return Ok((config.following(shared), secrets));
+        return direct_input(app, credential);
     };
+
     let mut secrets = secrets(app, derivation.parent.as_deref().unwrap_or(credential))?;
     let config = derived::configure(app, derivation, &mut secrets)?;
     Ok((config, secrets))
+}
+
+/// Like [`input`], for a credential that is not derived from another one.
+fn direct_input(
+    app: &AppState,
+    credential: &Credential,
+) -> Result<(RefreshConfig, BTreeMap<String, Secret>), Failure> {
+    // The ticket says whether this mint tests an amendment, which is stored wherever the client is.
+    let amendment = credential.ticket().and_then(|ticket| ticket.amendment);
+    let amended = amendment.and_then(|asked| credential.amended(asked));
+    let credential = amended.as_ref().unwrap_or(credential);
+
+    let refresh = credential.refresh.as_ref().ok_or_else(deleted)?;
+    let config = refresh.config.as_ref().clone();
+    let own = secrets(app, credential)?;
+
+    // A connection uses the client of its connector. While it tests a change to the connector, it has its
+    // own copy.
+    if !credential.is_connection() || credential.waiting().is_some() {
+        return Ok((config, own));
+    }
+
+    // The app's secrets are read for each mint, so that new ones apply to all connections at once.
+    let state = app.view.state();
+    let template = state.template_of(credential).ok_or_else(deleted)?;
+    let amended = amendment.and_then(|asked| template.amended(asked));
+    let template = amended.as_ref().unwrap_or(template);
+    let shared = &template.refresh.as_ref().ok_or_else(deleted)?.config;
+
+    let mut secrets = secrets(app, template)?;
+    secrets.extend(own);
+    Ok((config.following(shared), secrets))
 }
 
 fn deleted() -> Failure {
@@ -367,8 +398,12 @@ fn order(
     let credential = &task.credential;
     let refresh = credential.refresh.as_ref().ok_or_else(deleted)?;
     let (config, secrets) = input(app, credential, task.derivation.as_ref())?;
+
     let deadline = ClockDeadline::new(task.deadline, Arc::clone(&app.clock));
     let mut deadline = deadline.admitted(admission);
+
+    // This request may use up a refresh token. The leader therefore confirms the ticket before it is sent,
+    // and a response that cannot be parsed is saved for the operator.
     if refresh.config.strategy.consumes_material() {
         deadline = deadline.confirmed_by(TicketCheck {
             view: Arc::clone(&app.view),
@@ -385,6 +420,7 @@ fn order(
             position: app.view.state().meta.position,
         });
     }
+
     Ok(MintOrder {
         credential: credential.id.clone(),
         ticket: task.ticket,
@@ -395,7 +431,11 @@ fn order(
 }
 
 /// Seals all outputs that the refresh declares. The mint fails if one of them is missing.
-fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<SealedMint, Failure> {
+fn seal(
+    app: &AppState,
+    credential: &Credential,
+    mut minted: Minted,
+) -> Result<SealedMint, Failure> {
     let id = &credential.id;
     let seal = |context: Context<'_>, secret: &Secret| -> Result<Sealed, Failure> {
         app.keyring().seal(&context, secret).map_err(|e| {
@@ -405,6 +445,7 @@ fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<Seale
             )
         })
     };
+
     let token = seal(Context::value(id, &id.key), &minted.token)?;
     let mut outputs = BTreeMap::from([(id.key.clone(), token)]);
     let declared = credential.refresh.iter().flat_map(|r| &r.config.outputs);
@@ -418,34 +459,25 @@ fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<Seale
         })?;
         outputs.insert(key.clone(), seal(Context::value(id, key), secret)?);
     }
+
+    // A token with more access than was requested must not be served. New material is still kept.
     if minted.excess.is_some() {
         outputs.clear();
     }
+
     let mut new_material = BTreeMap::new();
     for (name, secret) in &minted.new_material {
         let sealed = seal(Context::material(id, name), secret)?;
         new_material.insert(name.clone(), sealed);
     }
+
+    let granted = grant_details(app, credential, &mut minted);
     let is_grant = credential
         .refresh
         .iter()
         .any(|r| r.config.strategy.has_lasting_grant());
+    let stores_details = is_grant && app.view.state().has(Feature::ConnectionDetails);
 
-    // A refresh may name the account differently than the login did, so it only fills a gap.
-    let learns_account = credential
-        .refresh
-        .iter()
-        .any(|refresh| refresh.is_logging_in() || refresh.account().is_none());
-    let granted = Granted {
-        token: grant_token(app, credential, &minted),
-        scopes: minted.scopes.as_deref().and_then(Scopes::new),
-        account: if learns_account && !credential.is_derived() {
-            minted.account
-        } else {
-            None
-        },
-        ..Granted::default()
-    };
     Ok(SealedMint {
         spent: None,
         unused: None,
@@ -459,10 +491,32 @@ fn seal(app: &AppState, credential: &Credential, minted: Minted) -> Result<Seale
             .collect(),
         excess: minted.excess,
         settings: minted.settings,
-        granted: granted
-            .stored()
-            .filter(|_| is_grant && app.view.state().has(Feature::ConnectionDetails)),
+        granted: if stores_details {
+            granted.stored()
+        } else {
+            None
+        },
     })
+}
+
+/// What a mint has revealed about its grant. Takes the account out of `minted`.
+fn grant_details(app: &AppState, credential: &Credential, minted: &mut Minted) -> Granted {
+    // A refresh may name the account differently than the login did, so it only fills a gap.
+    let learns_account = credential
+        .refresh
+        .iter()
+        .any(|refresh| refresh.is_logging_in() || refresh.account().is_none());
+
+    Granted {
+        token: grant_token(app, credential, minted),
+        scopes: minted.scopes.as_deref().and_then(Scopes::new),
+        account: if learns_account && !credential.is_derived() {
+            minted.account.take()
+        } else {
+            None
+        },
+        ..Granted::default()
+    }
 }
 
 pub(crate) fn failure(class: FailureClass, cause: String) -> Failure {

@@ -36,10 +36,10 @@ const SCOPES_MAX: usize = 64;
 
 /// The lifetime of a token that has none left according to the issuer. The token may be about to expire, or 0 may stand
 /// for "no expiry".
-const ENDING: Duration = Duration::from_secs(60);
+const ZERO_LIFETIME_FALLBACK: Duration = Duration::from_secs(60);
 
 /// The remedy for an endpoint that does not answer.
-const UNREACHED: &str = "check the host of the token endpoint, and DNS, routes, firewalls and trusted certificates (issuers.ca_files) of the replicas";
+const UNREACHABLE_REMEDY: &str = "check the host of the token endpoint, and DNS, routes, firewalls and trusted certificates (issuers.ca_files) of the replicas";
 
 /// Mints tokens over HTTP.
 #[derive(Debug)]
@@ -51,13 +51,8 @@ pub struct HttpMinter {
 impl HttpMinter {
     /// The limiter of the first endpoint that a mint calls.
     fn limiter(&self, mint: DueMint<'_>) -> Option<Arc<IssuerLimiter>> {
-        // A narrowing can have another endpoint. One that is refused fails in the mint.
-        let narrowed = mint.config.narrowing.as_ref().and_then(|_| {
-            let (mut config, mut secrets) = (mint.config.clone(), mint.secrets.clone());
-            narrow::apply(&mut config, &mut secrets)
-                .ok()
-                .map(|()| config)
-        });
+        // Narrowing can change the endpoint. An invalid narrowing is ignored here, because the mint reports it.
+        let narrowed = narrowed_config(mint.config, mint.secrets);
 
         let setup = self.setup(narrowed.as_ref().unwrap_or(mint.config), mint.secrets);
         let endpoints = refresher(mint.config.strategy).endpoints(&setup);
@@ -65,7 +60,7 @@ impl HttpMinter {
         self.context.transport.limiter(url)
     }
 
-    /// Create one for each process: it counts the limits of issuers.
+    /// Creates the minter. A process should have only one, because it enforces the rate limits per issuer.
     ///
     /// # Errors
     /// [`Error`] names the wrong setting.
@@ -102,6 +97,7 @@ impl HttpMinter {
             workspace,
             ..self.setup(config, secrets)
         };
+
         let mut errors = Vec::new();
         if config.scopes.len() > SCOPES_MAX {
             let problem = format!("are more than {SCOPES_MAX}");
@@ -109,6 +105,7 @@ impl HttpMinter {
         }
         let problems = config.scopes.iter().filter_map(|s| check_scope(s).err());
         errors.extend(problems.map(|problem| FieldError::new("scopes", problem)));
+
         errors.extend(strategy::validate(&setup));
         errors
     }
@@ -138,6 +135,19 @@ impl HttpMinter {
     }
 }
 
+/// The configuration with its narrowing applied; `None` if it has no valid narrowing.
+fn narrowed_config(
+    config: &RefreshConfig,
+    secrets: &BTreeMap<String, Secret>,
+) -> Option<RefreshConfig> {
+    config.narrowing.as_ref()?;
+
+    let mut config = config.clone();
+    let mut secrets = secrets.clone();
+    narrow::apply(&mut config, &mut secrets).ok()?;
+    Some(config)
+}
+
 /// Checks a scope ([RFC 6749 §3.3](https://www.rfc-editor.org/rfc/rfc6749#section-3.3)).
 fn check_scope(scope: &str) -> Result<(), String> {
     material::line(scope)?;
@@ -162,6 +172,7 @@ impl Minter for HttpMinter {
             limiter.expedite();
         }
 
+        // A first mint does not wait for an issuer that is down, so that its failure is reported immediately.
         match limiter.filter(|limiter| !(mint.is_first && limiter.is_down())) {
             Some(limiter) if mint.is_keep_alive => {
                 let permit = limiter.admit_keep_alive(mint.workspace.clone(), mint.needed_by);
@@ -187,27 +198,30 @@ impl Minter for HttpMinter {
         narrow::apply(&mut order.config, &mut order.secrets)?;
         let setup = self.setup(&order.config, &order.secrets);
         let refresher = refresher(order.config.strategy);
-        admitted(&setup, &order.config.token_url)?;
+        check_endpoint(&setup, &order.config.token_url)?;
         setup.material.check_presence(refresher.schema())?;
+
         let attempt = setup.until(order.deadline);
         let minted = refresher
             .refresh(&attempt)
             .await
             .map_err(|failure| crate::identity::explained(&setup, failure))?;
         let mut minted = attempt.without_assertion(minted)?;
+
         if minted.excess.is_none() {
             minted.excess = narrow::excess(&order.config, &minted);
         }
         if minted.lifetime == Some(Duration::ZERO) {
-            minted.lifetime = Some(ENDING);
+            minted.lifetime = Some(ZERO_LIFETIME_FALLBACK);
         }
         Ok(minted)
     }
 
     async fn revoke(&self, order: RevokeOrder) -> Result<(), Failure> {
         let setup = self.setup(&order.config, &order.secrets);
-        admitted(&setup, &order.config.revoke_url)?;
+        check_endpoint(&setup, &order.config.revoke_url)?;
         let refresher = refresher(order.config.strategy);
+
         let mut attempt = setup.until(order.deadline.clone());
         attempt.is_revocation = true;
         revocation::revoke(refresher, &attempt, &order).await
@@ -218,41 +232,47 @@ impl Minter for HttpMinter {
 impl Prober for HttpMinter {
     async fn probe(&self, order: MintOrder) -> Probed {
         let endpoint = self.reach(&order).await;
-        let is_dark = matches!(endpoint, Some(Err(_)));
-        let mint = if is_dark || order.config.is_spent_by_a_check() {
+        let is_unreachable = matches!(endpoint, Some(Err(_)));
+        let mint = if is_unreachable || order.config.is_spent_by_a_check() {
             None
         } else {
             Some(self.mint(order).await)
         };
+
         Probed { endpoint, mint }
     }
 
     async fn explain(&self, order: MintOrder) -> Result<String, Failure> {
         let strategy = order.config.strategy;
-        let none = |cause: String| Failure {
+        let unsent = |cause: String| Failure {
             class: FailureClass::Unsent,
             cause,
             remedy: String::new(),
             kind: Default::default(),
             retry_after_ms: None,
         };
+
         if matches!(strategy, Strategy::Exec | Strategy::External) {
-            return Err(none(format!("{strategy} sends no request")));
+            return Err(unsent(format!("{strategy} sends no request")));
         }
-        let mut context = MintContext::new(&self.config).map_err(|e| none(e.to_string()))?;
+
+        // Run the real strategy with a separate transport, which describes the first request instead of
+        // sending it.
+        let mut context = MintContext::new(&self.config).map_err(|e| unsent(e.to_string()))?;
         context.transport.explanation = Some(Mutex::default());
         let setup = Setup {
             context: &context,
             ..self.setup(&order.config, &order.secrets)
         };
-        admitted(&setup, &order.config.token_url)?;
-        let ended = refresher(strategy)
+        check_endpoint(&setup, &order.config.token_url)?;
+
+        let result = refresher(strategy)
             .refresh(&setup.until(order.deadline))
             .await;
-        match (context.transport.explanation(), ended) {
+        match (context.transport.explanation(), result) {
             (Some(text), _) => Ok(text + &client::describe_response(&order.config.material)),
             (None, Err(failure)) => Err(failure),
-            (None, Ok(_)) => Err(none(format!("{strategy} needs no request"))),
+            (None, Ok(_)) => Err(unsent(format!("{strategy} needs no request"))),
         }
     }
 
@@ -262,7 +282,7 @@ impl Prober for HttpMinter {
         wanted: &[ConnectionValue],
     ) -> Result<FinishedLogin, Failure> {
         let setup = self.setup(&order.config, &order.secrets);
-        admitted(&setup, &order.config.token_url)?;
+        check_endpoint(&setup, &order.config.token_url)?;
         login::code::finish(&setup.until(order.deadline), wanted).await
     }
 
@@ -272,7 +292,7 @@ impl Prober for HttpMinter {
         registration: Registration,
     ) -> Result<Option<NewClient>, String> {
         let setup = self.setup(&order.config, &order.secrets);
-        admitted(&setup, &order.config.token_url).map_err(|failure| failure.cause)?;
+        check_endpoint(&setup, &order.config.token_url).map_err(|failure| failure.cause)?;
         login::reregistration::replace_client(
             &setup.until(order.deadline),
             &self.config,
@@ -286,22 +306,25 @@ impl HttpMinter {
     /// Tests whether all endpoints of a mint answer. Stops at the first one that does not.
     async fn reach(&self, order: &MintOrder) -> Option<Result<String, Failure>> {
         let setup = self.setup(&order.config, &order.secrets);
-        if let Err(failure) = admitted(&setup, &order.config.token_url) {
+        if let Err(failure) = check_endpoint(&setup, &order.config.token_url) {
             return Some(Err(failure));
         }
-        let mut signs = Vec::new();
+
+        let mut reports = Vec::new();
         for (_, url) in refresher(order.config.strategy).endpoints(&setup) {
             match self.context.transport.reach(&*order.deadline, &url).await {
-                Ok((issuer, status)) => signs.push(format!("{issuer} answers ({status})")),
+                // Any status counts, because token endpoints need not support the HEAD request.
+                Ok((issuer, _status)) => reports.push(format!("{issuer} is reachable")),
                 Err(no) => return Some(Err(unreached(&setup, no))),
             }
         }
-        (!signs.is_empty()).then(|| Ok(signs.join("; ")))
+
+        (!reports.is_empty()).then(|| Ok(reports.join("; ")))
     }
 }
 
 /// Checks the endpoint again before it is used: the allowed endpoints may have changed.
-fn admitted(setup: &Setup<'_>, url: &str) -> Result<(), Failure> {
+fn check_endpoint(setup: &Setup<'_>, url: &str) -> Result<(), Failure> {
     strategy::admit(setup, url).map_err(|refused| unreached(setup, NoAnswer::Refused(refused)))
 }
 
@@ -309,7 +332,7 @@ fn unreached(setup: &Setup<'_>, no: NoAnswer) -> Failure {
     let redactor = Redactor::default();
     let mut failure = setup.classifier(&redactor, Proof::Static).no_answer(no);
     if failure.remedy.is_empty() {
-        failure.remedy = UNREACHED.to_owned();
+        failure.remedy = UNREACHABLE_REMEDY.to_owned();
     }
     failure
 }

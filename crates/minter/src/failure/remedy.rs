@@ -35,7 +35,7 @@ pub(crate) fn remedy(
         FailureClass::UnknownRefusal => {
             "check the token endpoint and the client's registration at the issuer"
         }
-        FailureClass::Throttled => "wait; if it lasts, ask the issuer for a higher limit",
+        FailureClass::Throttled => "wait; if the error persists, ask the issuer for a higher limit",
         FailureClass::Unsent | FailureClass::Transient | FailureClass::Unclear => "",
     }
 }
@@ -43,17 +43,17 @@ pub(crate) fn remedy(
 fn config(code: &str) -> &'static str {
     match code {
         "invalid_client" | "deleted_client" | "incorrect_client_credentials" => {
-            "check client_id and client_secret (or the key), and whether the issuer expects client_auth client_secret_basic or client_secret_post; then configure the refresh again"
+            "check client_id and client_secret (or the key), and whether the issuer expects client_auth client_secret_basic or client_secret_post; then try again"
         }
         "unauthorized_client" => {
-            "allow this grant type, and these scopes, for the client at the issuer; then configure the refresh again"
+            "allow this grant type, and these scopes, for the client at the issuer; then try again"
         }
         "unsupported_grant_type" => {
             "the issuer does not know this grant type: check the strategy and the token endpoint"
         }
-        "invalid_scope" => "correct the scopes and configure the refresh again",
-        "invalid_target" => "correct audience or resource and configure the refresh again",
-        _ => "correct the refresh configuration and configure it again",
+        "invalid_scope" => "correct the scopes and try again",
+        "invalid_target" => "correct audience or resource and try again",
+        _ => "correct the provider's refresh settings and try again",
     }
 }
 

@@ -73,11 +73,11 @@ impl TokenFiles {
     }
 
     fn read_now(&self, field: &str, path: &str) -> Result<Secret, Failure> {
-        let refused = |problem: String| {
-            Failure {
-            remedy: "correct the path, or allow its directory in issuers.token_file_dirs on every replica".to_owned(),
+        let refused = |problem: String| Failure {
+            remedy: "correct the path, or allow its directory in \
+                     issuers.token_file_dirs on every replica"
+                .to_owned(),
             ..bad_material(field, &problem)
-        }
         };
         let unread = |problem| unread(field, problem);
         self.check(path, None).map_err(refused)?;

@@ -13,8 +13,10 @@ use crate::context::Setup;
 use crate::failure::redact::bounded;
 use crate::material::{FieldError, Material, MaterialField, MaterialFormat};
 
-const FIELD: MaterialField =
-    MaterialField::public(IDENTITY, "the identity that stands in place of a key");
+const FIELD: MaterialField = MaterialField::public(
+    IDENTITY,
+    "the identity to authenticate with instead of a key",
+);
 const AUDIENCE_FIELD: MaterialField = MaterialField::public(
     AUDIENCE,
     "the audience of the cluster's assertions; default: the one that the issuer expects",
@@ -110,16 +112,34 @@ pub(crate) fn explained(setup: &Setup<'_>, mut failure: Failure) -> Failure {
     }
     let remedy = match (setup.config.identity(), &setup.config.subject) {
         (Some(Identity::Cluster), Some(subject)) => format!(
-            "make the issuer trust the subject {subject} and the cluster's current keys (`evermint integrate trust --provider NAME` prints how), and check the ids in the provider"
+            "make the issuer trust the subject {subject} and the cluster's current keys \
+             (`evermint integrate trust --provider NAME` prints how), and check the ids in \
+             the provider"
         ),
         (Some(_), _) => match setup.config.strategy {
-            Strategy::AwsStsAssumeRole => "allow the host's role sts:AssumeRole (with EKS Pod Identity also sts:TagSession), in its own policy and in the trust policy of role_arn; such a session lasts one hour at most",
-            Strategy::GoogleExternalAccount => "give the host's identity roles/iam.serviceAccountTokenCreator on the service account; with a workload identity pool, its provider has to accept the host",
+            Strategy::AwsStsAssumeRole => {
+                "allow the host's role sts:AssumeRole (with EKS Pod \
+                 Identity also sts:TagSession), in its own policy and in \
+                 the trust policy of role_arn; such a session lasts one \
+                 hour at most"
+            }
+            Strategy::GoogleExternalAccount => {
+                "give the host's identity \
+                 roles/iam.serviceAccountTokenCreator on the service \
+                 account; with a workload identity pool, its provider has \
+                 to accept the host"
+            }
             _ => "add a federated credential for the managed identity to the application",
-        }.to_owned(),
+        }
+        .to_owned(),
         (None, _) if setup.material.has("assertion_file") && failure.class == UnknownRefusal => {
-            let once = "an issuer that accepts each identity token once needs a new one for each mint, which `--identity cluster` gives";
-            failure.remedy = bounded(format!("{}; {once}", failure.remedy).trim_start_matches("; ").to_owned());
+            let once = "an issuer that accepts each identity token once needs a \
+                        new one for each mint, which `--identity cluster` gives";
+            failure.remedy = bounded(
+                format!("{}; {once}", failure.remedy)
+                    .trim_start_matches("; ")
+                    .to_owned(),
+            );
             return failure;
         }
         (None, _) => return failure,

@@ -112,7 +112,7 @@ impl WebClient {
         if !is_issuer(&found, id) {
             let (id, other) = (plain(id), plain(&found.issuer));
             return Err(format!(
-                "the metadata of the issuer {id} is that of {other:?} (RFC 8414 section 3.3)"
+                "the metadata of the issuer {id} names a different issuer, {other:?} (RFC 8414 section 3.3)"
             ));
         }
         found.check_endpoints(server)?;
@@ -208,7 +208,7 @@ fn resource_of(named: &str, server: &Url) -> Result<String, String> {
             Ok(named.split(['?', '#']).next().unwrap_or(named).to_owned())
         }
         _ => Err(format!(
-            "its metadata is that of another server, {:?} (RFC 9728 section 3.3)",
+            "its metadata describes another server, {:?} (RFC 9728 section 3.3)",
             plain(named)
         )),
     }

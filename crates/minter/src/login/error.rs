@@ -15,7 +15,7 @@ pub enum LoginError {
     #[error("the issuer refused the login: {0}")]
     Denied(String),
     /// The user did not log in in time.
-    #[error("the code has expired before anyone entered it")]
+    #[error("the code expired before anyone entered it")]
     Expired,
     /// A request failed.
     #[error("{0}")]

@@ -121,8 +121,9 @@ impl WebClient {
                 answer.status
             )));
         }
-        let mut registered: RegisteredClient = serde_json::from_slice(body)
-            .map_err(|_| format!("{endpoint} returned no client that can be read"))?;
+        let mut registered: RegisteredClient = serde_json::from_slice(body).map_err(|_| {
+            format!("{endpoint} returned a client registration that cannot be parsed")
+        })?;
         let method = &mut registered.token_endpoint_auth_method;
         let secret = registered.client_secret.take();
         // The MCP SDKs give a secret to a client of the method `none`, and then require it in the body.

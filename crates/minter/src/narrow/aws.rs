@@ -24,7 +24,7 @@ pub(super) fn session_name(user: &Name) -> String {
 /// The canonical value of a key.
 pub(super) fn value(parent: &Material<'_>, key: &str, text: &str) -> Result<String, String> {
     // A session may do what any one of its policies allows, so a second one cannot take away from the first.
-    let problem = "cannot take away from the provider's own session policy; narrow a provider without policy and policy_arns";
+    let problem = "cannot narrow the provider's own session policy; narrow a provider without policy and policy_arns";
     ensure(!parent.has(POLICY) && !parent.has(POLICY_ARNS), problem)?;
     if key == POLICY {
         return policy(text);

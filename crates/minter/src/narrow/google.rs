@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 use crate::material::{ensure, object};
 
 /// The problem of a boundary with other keys.
-pub(super) const ALONE: &str =
-    "excludes other keys: a token with a boundary works only for the resources in its rules";
+pub(super) const ALONE: &str = "cannot be combined with other keys: a token with a boundary works only for the resources in its rules";
 
 const STS_URL: &str = "https://sts.googleapis.com/v1/token";
 const ACCESS_TOKEN: &str = "urn:ietf:params:oauth:token-type:access_token";

@@ -62,18 +62,20 @@ fn canonical(
 ) -> Result<BTreeMap<String, String>, FieldError> {
     let material = Material::new(&parent.material, secrets);
     let strategy = narrowing.strategy;
-    let value = |key: &str, text: &str| {
-        match key {
+    let value = |key: &str, text: &str| match key {
         SESSION_NAME if is_aws(strategy) => Ok(text.to_owned()),
         _ if !narrowing_keys(strategy).contains(&key) => Err(format!("is not a key of {strategy}")),
-_ if key != ACCESS_BOUNDARY && crate::identity::is_hosts_own(&material) => Err("cannot take away from the host's own token; let the provider assume a role or impersonate a service account".to_owned()),
+        _ if key != ACCESS_BOUNDARY && crate::identity::is_hosts_own(&material) => {
+            Err("cannot narrow the host's own token; let the provider \
+                 assume a role or impersonate a service account"
+                .to_owned())
+        }
         _ if is_aws(strategy) => aws::value(&material, key, text),
         _ if strategy == Strategy::GitHubAppInstallation => github::value(&material, key, text),
         ACCESS_BOUNDARY if narrowing.values.len() > 1 => Err(google::ALONE.to_owned()),
         ACCESS_BOUNDARY => google::boundary(text),
         SCOPE => oauth::scope(&parent.scopes, &material, text),
         _ => oauth::target(&material, key, text),
-    }
     };
     let values = narrowing.values.iter().map(|(key, text)| {
         let value = value(key, text).map_err(|problem| FieldError::new(key, problem))?;

@@ -82,7 +82,7 @@ pub(super) fn target(parent: &Material<'_>, key: &str, text: &str) -> Result<Str
     let is_same = parent.get(key).is_none_or(|has| has == text);
     ensure(
         is_same,
-        &format!("differs from the provider's {key}, so it takes nothing away"),
+        &format!("differs from the provider's {key}, so it would not narrow the token"),
     )?;
     Ok(text.to_owned())
 }

@@ -58,7 +58,8 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
     MaterialField::secret(SECRET, "the client's secret; a public client has none"),
     MaterialField::secret(
         NEXT,
-        "a second client secret: used when the issuer rejects the current one, which makes a change of secrets possible without a failure",
+        "a second client secret: used when the issuer rejects the current one, so that the \
+         secret can be rotated without an outage",
     ),
     MaterialField::secret(KEY, "the client's private key, for private_key_jwt")
         .format(MaterialFormat::Pem)
@@ -70,7 +71,8 @@ pub(crate) const AUTHENTICATION: &[MaterialField] = &[
     .format(MaterialFormat::Path),
     MaterialField::public(
         AUTH,
-        "the client authentication method; default: client_secret_post, or private_key_jwt with a key",
+        "the client authentication method; default: client_secret_post, or private_key_jwt \
+         with a key",
     )
     .format(MaterialFormat::OneOf(&[POST, BASIC, KEY_JWT])),
     MaterialField::public(KEY_ID, "the id of the client's private key"),
@@ -132,7 +134,8 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     ),
     MaterialField::public(
         TOKEN_FIELD,
-        "the field of the response with the token, such as id_token or authed_user.access_token; default: access_token",
+        "the field of the response with the token, such as id_token or \
+         authed_user.access_token; default: access_token",
     )
     .checked(check_path),
     MaterialField::public(
@@ -142,12 +145,14 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     .checked(check_path),
     MaterialField::public(
         EXPIRY_FIELD,
-        "the field of the response with the lifetime or the expiry of the token; default: expires_in and similar names",
+        "the field of the response with the lifetime or the expiry of the token; default: \
+         expires_in and similar names",
     )
     .checked(check_path),
     MaterialField::public(
         RETRY_HEADER,
-        "the header that says how long to wait after too many requests; default: retry-after, or the reset of a rate limit",
+        "the header that says how long to wait after too many requests; default: retry-after, \
+         or the reset of a rate limit",
     )
     .checked(|name| match HeaderName::from_str(name) {
         Ok(_) => Ok(()),
@@ -167,9 +172,14 @@ pub(crate) const DIALECT: &[MaterialField] = &[
     }),
     MaterialField::public(
         "error.*",
-        "the meaning of the issuer's own error code: the grant has ended, the client or the request is wrong, or try later: error.token_revoked=grant",
+        "the meaning of the issuer's own error code: the grant has expired or was revoked, \
+         the client or the request is wrong, or try later: error.token_revoked=grant",
     )
-    .format(MaterialFormat::OneOf(&[MEANINGS[0].0, MEANINGS[1].0, MEANINGS[2].0])),
+    .format(MaterialFormat::OneOf(&[
+        MEANINGS[0].0,
+        MEANINGS[1].0,
+        MEANINGS[2].0,
+    ])),
 ];
 
 /// The meaning of an error code, if the material contains it.
@@ -227,7 +237,10 @@ pub(crate) fn check(setup: &Setup<'_>) -> Vec<FieldError> {
         .filter(|name| material.has(name))
         .collect();
     if proofs.len() > 1 {
-        let problem = format!("excludes {}: give one of them", proofs[1..].join(" and "));
+        let problem = format!(
+            "cannot be combined with {}: give one of them",
+            proofs[1..].join(" and ")
+        );
         errors.push(FieldError::new(proofs[0], problem));
     }
     let mut reject = |is_wrong: bool, field: &str, problem: &str| {

@@ -98,7 +98,7 @@ pub(crate) fn host_request(setup: &Setup<'_>) -> Option<HostRequest> {
 /// Checks the material and the scope of a managed identity.
 pub(crate) fn check_host(setup: &Setup<'_>) -> Vec<FieldError> {
     if !setup.uses(Identity::Host) {
-        setup.unused(&[MANAGED_IDENTITY.name], "needs the identity host")
+        setup.unused(&[MANAGED_IDENTITY.name], "requires --identity host")
     } else if is_direct(setup) {
         let is_wrong = setup.config.scopes.len() != 1 || host_request(setup).is_none();
         Vec::from_iter(is_wrong.then(|| {

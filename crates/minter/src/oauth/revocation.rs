@@ -197,7 +197,7 @@ fn authenticate(
     let secret = current.ok_or_else(|| {
         bad_material(
             "client_secret",
-            "is missing; this issuer revokes nothing without it",
+            "is missing; this issuer requires it to revoke tokens",
         )
     })?;
     (request.client, request.other_client) = (RequestAuth::default(), None);

@@ -56,10 +56,14 @@ impl SoleToken {
             false => Ok(Minted::new(self.token, left)),
             true => Err(Failure {
                 class: FailureClass::GrantRefused,
-                cause: "the access token of the login has expired, and the issuer gave no refresh token".to_owned(),
-                remedy: "log in again; many issuers give a refresh token with --scope offline_access".to_owned(),
+                cause: "the access token of the login has expired, and the issuer \
+                        gave no refresh token"
+                    .to_owned(),
+                remedy: "log in again; many issuers give a refresh token with \
+                         --scope offline_access"
+                    .to_owned(),
                 kind: Default::default(),
-retry_after_ms: None,
+                retry_after_ms: None,
             }),
         }
     }

@@ -78,6 +78,7 @@ impl CredentialRefresher for Exec {
         let commands: BTreeMap<_, _> = commands
             .filter(|(_, line)| line.allows(setup.workspace))
             .collect();
+
         let problem = match setup.material.get(COMMAND) {
             None => None,
             Some(name) => match commands.get(&name.to_owned()) {
@@ -90,12 +91,13 @@ impl CredentialRefresher for Exec {
                 None => {
                     let known: Vec<_> = commands.keys().map(|name| name.as_str()).collect();
                     Some(format!(
-                        "does not exist; the replicas' configuration has for this workspace: {}",
+                        "does not exist; the commands configured for this workspace are: {}",
                         known.join(", ")
                     ))
                 }
             },
         };
+
         let error = problem.map(|problem| FieldError::new(COMMAND, problem));
         error.into_iter().collect()
     }
@@ -105,6 +107,7 @@ impl CredentialRefresher for Exec {
         let line = attempt.context.commands.get(name).ok_or_else(|| {
             bad_material(COMMAND, "does not exist in this replica's configuration")
         })?;
+
         let printed = run(line, &*attempt.deadline)
             .await
             .map_err(|why| not_run(name, why))?;
@@ -119,7 +122,9 @@ fn not_run(name: &str, why: NotRun) -> Failure {
     };
     let cause = match why {
         NotRun::Unstarted(error) => format!("command {name} cannot be started: {error}"),
-        NotRun::TooLate => format!("command {name} did not end before the deadline and was killed"),
+        NotRun::TooLate => {
+            format!("command {name} did not exit before the deadline and was killed")
+        }
         NotRun::Broken(error) => format!("cannot read the output of command {name}: {error}"),
     };
     failed(class, cause)
@@ -127,29 +132,15 @@ fn not_run(name: &str, why: NotRun) -> Failure {
 
 fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minted, Failure> {
     if !printed.status.success() {
-        let class = match printed.status.code() {
-            Some(TEMPFAIL) | None => FailureClass::Transient,
-            Some(NOPERM) => FailureClass::GrantRefused,
-            Some(CONFIG) => FailureClass::ConfigRefused,
-            Some(_) => FailureClass::UnknownRefusal,
-        };
-        // The environment may contain the command's secrets.
-        let mut redactor = Redactor::default();
-        for value in line.env.values() {
-            redactor.add(value.as_bytes());
-        }
-        let error_line = match printed.error_line.as_str() {
-            "" => "it printed no error",
-            words => words,
-        };
-        let cause = format!("command {name} failed ({}): {error_line}", printed.status);
-        return Err(failed(class, redactor.clean(&cause)));
+        return Err(exit_failure(name, line, printed));
     }
+
     let refused = |problem: &str| {
         let cause = format!("command {name} printed {problem}");
         failed(FailureClass::UnknownRefusal, cause)
     };
     let output = printed.output.as_ref().ok_or_else(|| refused("too much"))?;
+
     // The parser's own error text could contain the token.
     let wire: ExecOutput = serde_json::from_slice(output)
         .map_err(|_| refused(r#"no JSON of the form {"token": "…", "expires_in": 3600}"#))?;
@@ -157,6 +148,7 @@ fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minte
     if !is_plain(&wire.token) || !wire.outputs.values().all(|value| is_plain(value)) {
         return Err(refused("an empty token or output"));
     }
+
     let by_end = wire.expires_at.as_deref();
     let by_end = by_end.and_then(|end| lifetime::until_rfc3339(end, SystemTime::now()));
     let outputs = wire.outputs.into_iter();
@@ -166,12 +158,36 @@ fn read(name: &str, line: &CommandLine, printed: &CommandOutput) -> Result<Minte
         by_end,
     ])
     .or_else(|| lifetime::of_jwt(token.expose_str().unwrap_or(""), None));
+
     Ok(Minted {
         extra_outputs: outputs
             .map(|(name, value)| (name, Secret::from(value)))
             .collect(),
         ..Minted::new(token, lifetime)
     })
+}
+
+/// Classifies an unsuccessful exit of the command.
+fn exit_failure(name: &str, line: &CommandLine, printed: &CommandOutput) -> Failure {
+    let class = match printed.status.code() {
+        Some(TEMPFAIL) | None => FailureClass::Transient,
+        Some(NOPERM) => FailureClass::GrantRefused,
+        Some(CONFIG) => FailureClass::ConfigRefused,
+        Some(_) => FailureClass::UnknownRefusal,
+    };
+
+    // The environment may contain the command's secrets.
+    let mut redactor = Redactor::default();
+    for value in line.env.values() {
+        redactor.add(value.as_bytes());
+    }
+
+    let error_line = match printed.error_line.as_str() {
+        "" => "it printed no error",
+        words => words,
+    };
+    let cause = format!("command {name} failed ({}): {error_line}", printed.status);
+    failed(class, redactor.clean(&cause))
 }
 
 fn failed(class: FailureClass, cause: String) -> Failure {

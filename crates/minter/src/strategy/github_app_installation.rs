@@ -168,6 +168,7 @@ fn body(setup: &Setup<'_>) -> Result<Value, Failure> {
         let asked = permissions(text).map_err(|problem| bad_material(PERMISSIONS, &problem))?;
         body.insert(PERMISSIONS.to_owned(), Value::Object(asked));
     }
+
     Ok(Value::Object(body))
 }
 
@@ -182,6 +183,7 @@ fn jwt(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let key = setup.material.require(PRIVATE_KEY)?;
     let signer =
         AssertionSigner::rsa(key).map_err(|problem| bad_material(PRIVATE_KEY, &problem))?;
+
     let now = setup.context.skews.now(url);
     let claims = AssertionClaims {
         iss: setup.material.require(APP_ID)?,
@@ -204,6 +206,7 @@ fn authorized(
         .header(API_VERSION.0, API_VERSION.1)
         .bearer(token)
         .map_err(|_| bad_material(material, problem))?;
+
     let mut redactor = Redactor::new(setup.material.secrets());
     redactor.add(token);
     Ok((request, redactor))
@@ -236,9 +239,11 @@ fn read_with_reach(answer: &IssuerResponse) -> Result<(Minted, Value), UnusableR
 fn read(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
     let wire: InstallationToken = response::json(answer)?;
     let token = response::token(Some(Secret::from(wire.token)), "no token")?;
+
     let granted = wire.permissions.iter();
     let granted = granted.filter_map(|(name, level)| Some(format!("{name}:{}", level.as_str()?)));
     let scopes: Vec<String> = granted.collect();
+
     let end = wire.expires_at.as_str().unwrap_or("");
     Ok(Minted {
         scopes: (!scopes.is_empty()).then_some(scopes),
@@ -271,12 +276,14 @@ impl CredentialRefresher for GitHubAppInstallation {
     ) -> Result<RevocationOutcome, Failure> {
         // The profile's revocation endpoint is that of github.com.
         let own = format!("{}/installation/token", api(attempt));
-        let url = match attempt.config.token_url.is_empty() {
-            true => attempt.config.revoke_url.as_str(),
-            false => own.as_str(),
+        let url = if attempt.config.token_url.is_empty() {
+            attempt.config.revoke_url.as_str()
+        } else {
+            own.as_str()
         };
         let request = IssuerRequest::bare(Method::DELETE, url);
         let (request, redactor) = authorized(attempt, request, token.expose(), "token")?;
+
         let read = |answer: &IssuerResponse| match answer.status {
             // An invalid token is already revoked.
             StatusCode::UNAUTHORIZED => Ok(RevocationOutcome::Revoked),
@@ -291,6 +298,7 @@ impl CredentialRefresher for GitHubAppInstallation {
         let jwt = jwt(attempt, &url)?;
         let request = IssuerRequest::json(url, &body(attempt)?);
         let (request, redactor) = authorized(attempt, request, jwt.as_bytes(), APP_ID)?;
+
         let called = attempt.call(request, &redactor, Proof::Timestamped, read_with_reach);
         let (mut minted, reach) = called.await?;
         if attempt.config.narrowing.is_some() {

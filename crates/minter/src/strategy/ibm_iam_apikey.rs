@@ -42,7 +42,10 @@ const SCHEMA: StrategySchema = StrategySchema {
         identity::HOST,
         &[
             MaterialField::public(PROFILE_ID, "the trusted profile of the host's identity"),
-            MaterialField::public(PROFILE_NAME, "its name, in place of the id"),
+            MaterialField::public(
+                PROFILE_NAME,
+                "the name of the trusted profile, instead of its id",
+            ),
         ],
     ],
 };
@@ -71,7 +74,7 @@ impl CredentialRefresher for IbmIamApikey {
                 .material
                 .check_either(PROFILE_ID, &[], &[PROFILE_NAME])
         } else {
-            setup.unused(&[PROFILE_ID, PROFILE_NAME], "needs the identity host")
+            setup.unused(&[PROFILE_ID, PROFILE_NAME], "requires --identity host")
         }
     }
 
@@ -87,7 +90,9 @@ impl CredentialRefresher for IbmIamApikey {
         if let Some(request) = self.host_request(attempt) {
             return attempt.host_token(&request).await;
         }
+
         let key = attempt.material.require_secret(API_KEY)?;
+
         // IBM's services on AWS take the key alone, in JSON.
         let is_saas = endpoint(attempt).ends_with("/apikeys/token");
         let mut form = if is_saas {
@@ -96,10 +101,13 @@ impl CredentialRefresher for IbmIamApikey {
             EncodedForm::new(GRANT_TYPE)
         };
         form.add("apikey", key.expose());
+
         let mut request = ExchangeRequest::new(endpoint(attempt), form, Redactor::new([key]));
         if is_saas {
-            (request.is_json, request.places.token) = (true, "token".into());
+            request.is_json = true;
+            request.places.token = "token".into();
         }
+
         // The refresh token in the response works only for IBM's own clients.
         Ok(exchange(attempt, request).await?.minted)
     }

@@ -37,6 +37,7 @@ pub use oauth2::token_exchange::OAuth2TokenExchange;
 pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
     let refresher = refresher(setup.config.strategy);
     let mut errors = Vec::new();
+
     for (field, url) in refresher.endpoints(setup) {
         if let Err(refused) = setup.context.transport.rules.check(&url) {
             errors.push(FieldError::new(field, refused.0));
@@ -47,6 +48,7 @@ pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
     {
         errors.push(FieldError::new("token_url", refused.0));
     }
+
     errors.extend(check_revocation(setup));
     errors.extend(setup.material.check(refresher.schema()));
     errors.extend(crate::identity::check(setup));
@@ -62,9 +64,10 @@ pub(crate) fn validate(setup: &Setup<'_>) -> Vec<FieldError> {
 /// [`EndpointRefused`] contains the setting to change.
 pub(crate) fn admit(setup: &Setup<'_>, url: &str) -> Result<(), EndpointRefused> {
     let rules = &setup.context.transport.rules;
-    match url.is_empty() {
-        true => Ok(()),
-        false => rules.admit(url, &setup.config.fixed_urls),
+    if url.is_empty() {
+        Ok(())
+    } else {
+        rules.admit(url, &setup.config.fixed_urls)
     }
 }
 
@@ -74,10 +77,12 @@ fn check_revocation(setup: &Setup<'_>) -> Option<FieldError> {
     if url.is_empty() {
         return None;
     }
+
     let strategy = setup.config.strategy;
-    let problem = match refresher(strategy).schema().is_revocable {
-        false => format!("is not supported by {strategy}: its tokens cannot be revoked"),
-        true => admit(setup, url).err()?.to_string(),
+    let problem = if refresher(strategy).schema().is_revocable {
+        admit(setup, url).err()?.to_string()
+    } else {
+        format!("is not supported by {strategy}: its tokens cannot be revoked")
     };
     Some(FieldError::new("revoke_url", problem))
 }

@@ -27,11 +27,11 @@ pub(super) fn verdict(code: &str, grant: FailureClass) -> Option<(FailureClass, 
         ),
         "IDPCommunicationError" => (
             Transient,
-            "AWS cannot reach the identity provider's keys: check that its JWKS answers from the internet",
+            "AWS cannot reach the identity provider's keys: check that its JWKS is reachable from the internet",
         ),
         "AccessDenied" | "AccessDeniedException" => (
             ConfigRefused,
-            "allow the call in the role's trust policy and in the caller's own policy, and check external_id; then configure the refresh again",
+            "allow the call in the role's trust policy and in the caller's own policy, and check external_id; then try again",
         ),
         "RegionDisabledException" => (
             ConfigRefused,
@@ -39,7 +39,7 @@ pub(super) fn verdict(code: &str, grant: FailureClass) -> Option<(FailureClass, 
         ),
         "MalformedPolicyDocument" => (
             ConfigRefused,
-            "the session policy is invalid: correct policy and configure the refresh again",
+            "the session policy is invalid: correct policy and try again",
         ),
         "PackedPolicyTooLarge" => (
             ConfigRefused,
@@ -47,7 +47,7 @@ pub(super) fn verdict(code: &str, grant: FailureClass) -> Option<(FailureClass, 
         ),
         "ValidationError" => (
             ConfigRefused,
-            "correct the parameter in the message (often duration_seconds, above the role's maximum) and configure the refresh again",
+            "correct the parameter in the message (often duration_seconds, above the role's maximum) and try again",
         ),
         "InvalidClientTokenId" | "UnrecognizedClientException" => (
             ConfigRefused,
@@ -70,7 +70,7 @@ pub(super) fn verdict(code: &str, grant: FailureClass) -> Option<(FailureClass, 
         | "RequestLimitExceeded"
         | "TooManyRequestsException" => (
             Throttled,
-            "wait; if it lasts, ask AWS for a higher limit or mint for fewer roles at once",
+            "wait; if the error persists, ask AWS for a higher limit or mint for fewer roles at once",
         ),
         "InternalFailure" | "ServiceUnavailable" => (Transient, ""),
         _ => return None,

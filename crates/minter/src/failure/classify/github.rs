@@ -20,7 +20,7 @@ pub(super) fn verdict(
     Some(match answer.status.as_u16() {
         403 | 429 if is_spent || message.contains("rate limit") => (
             Throttled,
-            "wait; if it lasts, mint for fewer installations of this app at once",
+            "wait; if the error persists, mint for fewer installations of this app at once",
         ),
         401 => (
             ConfigRefused,
@@ -36,7 +36,7 @@ pub(super) fn verdict(
         ),
         404 => (
             GrantRefused,
-            "the app has no such installation: it was uninstalled, or installation_id belongs to another app; install it and configure the refresh again",
+            "the app has no such installation: it was uninstalled, or installation_id belongs to another app; install it and try again",
         ),
         422 => (
             ConfigRefused,

@@ -51,7 +51,7 @@ pub(super) async fn token(
         ),
         (Some(_), None, _) => {
             return Err(failed(
-                "IDENTITY_ENDPOINT is that of Azure Arc or Service Fabric, which are not supported",
+                "IDENTITY_ENDPOINT belongs to Azure Arc or Service Fabric, which are not supported",
             ));
         }
         (None, _, Some(file)) => {
@@ -98,7 +98,7 @@ async fn of_msi_endpoint(
 
     if client_id.is_some() {
         return Err(failed(
-            "MSI_ENDPOINT is that of Cloud Shell, which has no user-assigned identities",
+            "MSI_ENDPOINT belongs to Cloud Shell, which has no user-assigned identities",
         ));
     }
     let body = url::form_urlencoded::Serializer::new(String::new())

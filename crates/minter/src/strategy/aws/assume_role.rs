@@ -37,7 +37,7 @@ const EXTERNAL_ID: &str = "external_id";
 const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::AwsStsAssumeRole,
     refused: FailureClass::ConfigRefused,
-    remedy: "check the keys and the role, and configure the refresh again",
+    remedy: "check the keys and the role, and try again",
     is_revocable: false,
     parts: &[
         &[
@@ -105,11 +105,13 @@ impl CredentialRefresher for AwsStsAssumeRole {
         if is_direct(attempt) {
             return attempt.host_token(&HostRequest::Aws).await;
         }
+
         let key = AccessKey::of(attempt).await?;
         let url = aws::url(attempt);
         let mut form = aws::form(attempt, "AssumeRole");
         form.add_some("ExternalId", attempt.material.get(EXTERNAL_ID));
         let body = form.into_bytes();
+
         let signature = key.signature(attempt, &url, &[("content-type", FORM)], &body)?;
         let request = IssuerRequest::form_bytes(url, body).headers(&signature);
         attempt
@@ -133,32 +135,39 @@ pub(crate) struct AccessKey {
 
 impl AccessKey {
     pub(crate) async fn of(attempt: &Attempt<'_>) -> Result<Self, Failure> {
-        let (none, mut of_host, mut region) = (BTreeMap::new(), None, None);
-        if attempt.uses(Identity::Host) {
-            let (mut session, own) = attempt.host_session().await?;
-            session
-                .extra_outputs
-                .insert(KEY_ID.to_owned(), session.token);
-            (of_host, region) = (Some(session.extra_outputs), own);
+        if !attempt.uses(Identity::Host) {
+            return Self::from_keys(attempt, &attempt.material, None);
         }
-        let keys = of_host
-            .as_ref()
-            .map_or(attempt.material, |keys| Material::new(&none, keys));
+
+        // The token of an AWS session is its access key id. The other parts are additional outputs.
+        let (session, host_region) = attempt.host_session().await?;
+        let mut secrets = session.extra_outputs;
+        secrets.insert(KEY_ID.to_owned(), session.token);
+
+        let public = BTreeMap::new();
+        Self::from_keys(attempt, &Material::new(&public, &secrets), host_region)
+    }
+
+    /// Reads the access key from `keys`. A configured region takes precedence over that of the host.
+    fn from_keys(
+        setup: &Setup<'_>,
+        keys: &Material<'_>,
+        host_region: Option<String>,
+    ) -> Result<Self, Failure> {
         let token = keys.get(SESSION_TOKEN).map(str::to_owned);
-        Ok(Self {
-            values: Credentials::new(
-                keys.require(KEY_ID)?,
-                keys.require(SECRET_KEY)?,
-                token,
-                None,
-                "evermint",
-            ),
-            region: attempt
-                .material
-                .require(aws::REGION)
-                .map(str::to_owned)
-                .or_else(|missing| region.ok_or(missing))?,
-        })
+        let values = Credentials::new(
+            keys.require(KEY_ID)?,
+            keys.require(SECRET_KEY)?,
+            token,
+            None,
+            "evermint",
+        );
+
+        let region = match setup.material.require(aws::REGION) {
+            Ok(region) => region.to_owned(),
+            Err(missing) => host_region.ok_or(missing)?,
+        };
+        Ok(Self { values, region })
     }
 
     fn redactor(&self) -> Redactor {
@@ -187,7 +196,8 @@ impl AccessKey {
         let now = setup.context.skews.now(url);
         sign_parts(
             &self.values.clone().into(),
-            (&self.region, now),
+            &self.region,
+            now,
             url,
             headers,
             body,
@@ -199,7 +209,8 @@ impl AccessKey {
 /// The headers that contain the signature.
 fn sign_parts(
     identity: &Signer,
-    (region, now): (&str, SystemTime),
+    region: &str,
+    now: SystemTime,
     url: &str,
     headers: &[(&str, &str)],
     body: &[u8],
@@ -212,9 +223,11 @@ fn sign_parts(
         .settings(SigningSettings::default())
         .build()?
         .into();
+
     let headers = headers.iter().copied();
     let request = SignableRequest::new("POST", url, headers, SignableBody::Bytes(body))?;
     let (instructions, _) = sign(request, &params)?.into_parts();
+
     let (headers, _) = instructions.into_parts();
     headers
         .iter()

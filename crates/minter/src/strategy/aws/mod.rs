@@ -127,9 +127,10 @@ pub(crate) fn domain(region: &str) -> &'static str {
 
 /// The endpoint and the field that determines it.
 pub(crate) fn endpoints(setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-    let field = match setup.config.token_url.is_empty() && setup.material.has(REGION) {
-        true => REGION,
-        false => "token_url",
+    let field = if setup.config.token_url.is_empty() && setup.material.has(REGION) {
+        REGION
+    } else {
+        "token_url"
     };
     vec![(field, url(setup))]
 }
@@ -152,6 +153,7 @@ pub(crate) fn form(setup: &Setup<'_>, action: &str) -> EncodedForm {
         "RoleSessionName",
         material.get(SESSION_NAME).unwrap_or("evermint"),
     );
+
     form.add_some("DurationSeconds", material.get(DURATION));
     form.add_some("Policy", material.get(POLICY));
     for (n, arn) in list(material.get(POLICY_ARNS).unwrap_or(""))

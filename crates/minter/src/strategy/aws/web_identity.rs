@@ -26,20 +26,23 @@ const TOKEN_FILE: &str = "web_identity_token_file";
 const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::AwsStsWebIdentity,
     refused: FailureClass::GrantRefused,
-    remedy: "configure the refresh with a fresh token of the identity provider, or with a file that contains one",
+    remedy: "configure the refresh with a fresh token of the identity \
+             provider, or with a file that contains one",
     is_revocable: false,
     parts: &[
         &[
             MaterialField::public(
                 TOKEN_FILE,
-                "a file on the replicas with the identity provider's token, below issuers.token_file_dirs",
+                "a file on the replicas with the identity provider's token, below \
+                 issuers.token_file_dirs",
             )
             .format(MaterialFormat::Path)
             .or(TOKEN),
             MaterialField::secret(TOKEN, "the identity provider's token").or(TOKEN_FILE),
         ],
         aws::FIELDS,
-identity::CLUSTER,    ],
+        identity::CLUSTER,
+    ],
 };
 
 #[async_trait]
@@ -61,7 +64,10 @@ impl CredentialRefresher for AwsStsWebIdentity {
         let material = &setup.material;
         let error = |problem| Some(FieldError::new(TOKEN_FILE, problem));
         errors.extend(match (material.get(TOKEN_FILE), material.has(TOKEN)) {
-            (Some(_), true) => error("excludes web_identity_token; give one or the other"),
+            (Some(_), true) => error(
+                "cannot be combined with web_identity_token; give one or \
+                 the other",
+            ),
             (Some(_), false) => setup.check_path(TOKEN_FILE),
             (None, true) => None,
             (None, false) if setup.uses(Identity::Cluster) => None,
@@ -82,8 +88,10 @@ impl CredentialRefresher for AwsStsWebIdentity {
             ),
             None => (attempt.material.require_secret(TOKEN)?, Proof::Static),
         };
+
         let mut form = aws::form(attempt, "AssumeRoleWithWebIdentity");
         form.add("WebIdentityToken", token.expose());
+
         let redactor = Redactor::new([token]);
         let request = IssuerRequest::form(aws::url(attempt), form);
         attempt.call(request, &redactor, proof, aws::read).await

@@ -164,6 +164,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
         if workforce_file(attempt).is_some() {
             return Ok(RevocationOutcome::Unsupported);
         }
+
         let redactor = Redactor::new(attempt.material.secrets());
         let request = ExchangeRequest::new(String::new(), EncodedForm::default(), redactor);
         revocation::request(attempt, request, token, hint).await
@@ -171,6 +172,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let user = User::of(&attempt.material)?;
+
         let mut form = EncodedForm::new("refresh_token");
         let authorization =
             workforce_file(attempt).map(|_| basic(&user.client_id, &user.client_secret));
@@ -179,17 +181,21 @@ impl CredentialRefresher for GoogleAuthorizedUser {
             form.add(SECRET, user.client_secret.expose());
         }
         form.add(REFRESH_TOKEN, user.refresh_token.expose());
+
         let impersonation = google::impersonation(attempt, FILE);
         if !attempt.config.scopes.is_empty() && impersonation.is_none() {
             form.add("scope", attempt.config.scopes.join(" "));
         }
+
         let url = google::checked(attempt, endpoint(attempt))?;
         let redactor = Redactor::new([&user.client_secret, &user.refresh_token]);
         let mut request = ExchangeRequest::new(url, form, redactor);
         request.client.authorization = authorization;
+
         let account = google::checked_impersonation(attempt, FILE, impersonation)?;
         let tokens = exchange(attempt, request).await?;
         let minted = tokens.renewing(REFRESH_TOKEN, &user.refresh_token);
+
         let Some(account) = account else {
             return Ok(minted);
         };

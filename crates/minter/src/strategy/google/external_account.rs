@@ -56,7 +56,9 @@ const ACCESS_TOKEN: &str = "urn:ietf:params:oauth:token-type:access_token";
 const JWT: &str = "urn:ietf:params:oauth:token-type:jwt";
 
 /// The problem of a URL that only the uploaded file names.
-const UNLISTED_URL: &str = "takes its token from a URL (credential_source.url), which is not allowed; use --identity host on Azure, keep the token in a file, or add the URL to issuers.allow_endpoints";
+const UNLISTED_URL: &str = "takes its token from a URL (credential_source.url), which \
+                            is not allowed; use --identity host on Azure, keep the \
+                            token in a file, or add the URL to issuers.allow_endpoints";
 
 /// Google's limit for `google.subject`, in bytes.
 const SUBJECT_MAX: usize = 127;
@@ -73,7 +75,9 @@ const AWS: &[MaterialField] = &[
 const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::GoogleExternalAccount,
     refused: FailureClass::GrantRefused,
-    remedy: "check the workload identity pool: its provider must accept tokens with this issuer and audience, and its attribute condition must accept this subject",
+    remedy: "check the workload identity pool: its provider must accept \
+             tokens with this issuer and audience, and its attribute \
+             condition must accept this subject",
     is_revocable: false,
     parts: &[
         AWS,
@@ -188,6 +192,7 @@ impl ExternalAccount {
         google::check_kind(&account.kind, GoogleFileType::EXTERNAL_ACCOUNT)?;
         line(&account.audience)
             .map_err(|problem| format!("contains an audience that {problem}"))?;
+
         let source = &account.credential_source;
         let refused = [
             (source.executable.is_some(), "executable", "a program"),
@@ -195,7 +200,8 @@ impl ExternalAccount {
         ];
         match refused.iter().find(|(is, _, _)| *is) {
             Some((_, name, what)) => Err(format!(
-                "takes its token from {what} (credential_source.{name}), which is not allowed; keep the token in a file"
+                "takes its token from {what} (credential_source.{name}), which is not \
+                 allowed; keep the token in a file"
             )),
             None => Ok(account),
         }
@@ -210,6 +216,7 @@ impl ExternalAccount {
                 ..Self::default()
             },
         };
+
         if let Some(path) = material.get(TOKEN_FILE) {
             account.credential_source.file = Some(path.to_owned());
         }
@@ -226,6 +233,7 @@ impl ExternalAccount {
             let lifetime = lifetime(text).map_err(|problem| bad_material(LIFETIME, &problem))?;
             account.service_account_impersonation.token_lifetime_seconds = Some(lifetime);
         }
+
         Ok(account)
     }
 
@@ -256,6 +264,7 @@ impl ExternalAccount {
         let host = format!("sts.{region}.{domain}");
         let url = format!("https://{host}/?Action=GetCallerIdentity&Version=2011-06-15");
         let resource = (RESOURCE, self.audience.as_str());
+
         let signature = key.signature(setup, &url, &[resource], b"")?;
         let signature = signature.iter().map(|(name, value)| {
             let value = String::from_utf8_lossy(value.as_bytes());
@@ -264,6 +273,7 @@ impl ExternalAccount {
         let fixed = [("host", host.as_str()), resource];
         let fixed = fixed.map(|(key, value)| json!({"key": key, "value": value}));
         let headers: Vec<Value> = fixed.into_iter().chain(signature).collect();
+
         let request = json!({"url": url, "method": "POST", "headers": headers}).to_string();
         let encoded: String = byte_serialize(request.as_bytes()).collect();
         Ok(Secret::from(encoded.replace('+', "%20")))
@@ -274,9 +284,11 @@ impl ExternalAccount {
         if !attempt.context.transport.rules.is_listed(url) {
             return Err(bad_material(FILE, UNLISTED_URL));
         }
+
         let headers = self.credential_source.headers.iter();
         let headers = client::sensitive_headers(headers.map(|(name, text)| (&**name, &**text)));
         let request = IssuerRequest::bare(Method::GET, url).headers(&headers);
+
         let read = |answer: &IssuerResponse| match &answer.body {
             Some(body) if answer.status.is_success() => Ok(Secret::new(body.trim_ascii())),
             _ => Err(UnusableResponse::Refusal),
@@ -286,17 +298,21 @@ impl ExternalAccount {
             .await
     }
 
-    /// What the host has to give. Of the URLs in a file, only the query counts, never the address.
+    /// What to request from the host's metadata service. A URL in the uploaded file only supplies parameters; the
+    /// request never goes to the address in that URL.
     fn host_request(&self, setup: &Setup<'_>) -> Option<HostRequest> {
-        let source = setup
-            .uses(Identity::Host)
-            .then_some(&self.credential_source)?;
+        if !setup.uses(Identity::Host) {
+            return None;
+        }
+
+        let source = &self.credential_source;
         if self.audience.is_empty() {
             return Some(HostRequest::Google(self.scopes(setup)));
         }
         if source.environment_id.is_some() {
             return Some(HostRequest::Aws);
         }
+
         let url = url::Url::parse(source.url.as_deref()?).ok()?;
         let parameter = |name| {
             url.query_pairs()
@@ -306,10 +322,12 @@ impl ExternalAccount {
         let is_known = url
             .query_pairs()
             .all(|(key, _)| ["api-version", "resource", "client_id"].contains(&&*key));
-        let resource = parameter("resource")
-            .filter(|_| is_known && url.path() == "/metadata/identity/oauth2/token")?;
+        if !is_known || url.path() != "/metadata/identity/oauth2/token" {
+            return None;
+        }
+
         Some(HostRequest::Azure {
-            resource,
+            resource: parameter("resource")?,
             client_id: parameter("client_id"),
         })
     }
@@ -324,11 +342,65 @@ impl ExternalAccount {
 
     fn check_identity(&self, setup: &Setup<'_>) -> Option<FieldError> {
         let problem = if setup.uses(Identity::Host) {
-            self.host_request(setup).is_none().then_some("host takes no audience on Google Cloud; on AWS or Azure, it needs the file of `gcloud iam workload-identity-pools create-cred-config` for that cloud")
+            if self.host_request(setup).is_some() {
+                return None;
+            }
+            "host takes no audience on Google Cloud; on AWS or Azure, it needs the file of \
+             `gcloud iam workload-identity-pools create-cred-config` for that cloud"
         } else {
-            (setup.config.subject.as_ref()?.to_string().len() > SUBJECT_MAX).then_some("would have a subject of over 127 bytes, which Google refuses; give the provider a shorter name")
+            let subject = setup.config.subject.as_ref()?.to_string();
+            if subject.len() <= SUBJECT_MAX {
+                return None;
+            }
+            "would have a subject of over 127 bytes, which Google refuses; give the provider \
+             a shorter name"
         };
-        Some(FieldError::new("identity", problem?))
+
+        Some(FieldError::new("identity", problem))
+    }
+
+    /// Checks the source of the foreign token, for a refresh that uses no identity.
+    fn check_token_source(&self, setup: &Setup<'_>) -> Vec<FieldError> {
+        let material = &setup.material;
+        let has_token = material.has(TOKEN);
+        let mut errors = Vec::new();
+
+        match &self.credential_source.file {
+            Some(_) if has_token => {
+                let problem = "cannot be combined with a token file: give one of them";
+                errors.push(FieldError::new(TOKEN, problem));
+            }
+            Some(path) => {
+                let field = if material.has(TOKEN_FILE) {
+                    TOKEN_FILE
+                } else {
+                    FILE
+                };
+                let problem = setup.check_token_file(path).err();
+                errors.extend(problem.map(|problem| FieldError::new(field, problem)));
+            }
+            None if self.credential_source.environment_id.is_some() => {
+                let names = [KEY_ID, SECRET_KEY, aws::REGION];
+                let missing = names
+                    .into_iter()
+                    .filter(|name| !has_token && !material.has(name));
+                let problem = "is missing: the file takes its token from AWS; give an \
+                               access key, or --identity host";
+                errors.extend(missing.map(|name| FieldError::new(name, problem)));
+            }
+            None if let Some(url) = &self.credential_source.url => {
+                let is_allowed = has_token || setup.context.transport.rules.is_listed(url);
+                let error = (!is_allowed).then(|| FieldError::new(FILE, UNLISTED_URL));
+                errors.extend(error);
+            }
+            None if !has_token => {
+                let problem = "is missing; give it, or subject_token";
+                errors.push(FieldError::new(TOKEN_FILE, problem));
+            }
+            None => {}
+        }
+
+        errors
     }
 
     /// The foreign token.
@@ -345,6 +417,7 @@ impl ExternalAccount {
         if let Some(request @ HostRequest::Azure { .. }) = self.host_request(attempt) {
             return Ok((attempt.host_token(&request).await?.token, Proof::Static));
         }
+
         let source = &self.credential_source;
         if source.environment_id.is_some() {
             return Ok((
@@ -357,6 +430,7 @@ impl ExternalAccount {
             (None, Some(url)) => self.download(attempt, url).await?,
             (None, None) => return Err(bad_material(TOKEN_FILE, "is missing")),
         };
+
         let token = match &source.format {
             TokenFormat::Text => content,
             TokenFormat::Json {
@@ -377,6 +451,7 @@ impl ExternalAccount {
     /// Exchanges the foreign token at Google's STS.
     async fn federate(&self, attempt: &Attempt<'_>) -> Result<response::Tokens, Failure> {
         let (subject, proof) = self.subject(attempt).await?;
+
         let scope = self.scopes(attempt).join(" ");
         let mut form = EncodedForm::new(TOKEN_EXCHANGE);
         form.add("audience", &self.audience);
@@ -384,6 +459,7 @@ impl ExternalAccount {
         form.add("requested_token_type", ACCESS_TOKEN);
         form.add("subject_token", subject.expose());
         form.add("subject_token_type", &self.subject_token_type);
+
         let mut redactor = Redactor::new([&subject]);
         let client = self.client_id.as_deref().map(|id| {
             let secret = Secret::new(self.client_secret.as_bytes());
@@ -393,6 +469,7 @@ impl ExternalAccount {
         if let (None, Some(project)) = (&client, &self.workforce_pool_user_project) {
             form.add("options", json!({"userProject": project}).to_string());
         }
+
         let url = google::checked(attempt, self.endpoint(attempt))?;
         let mut request = ExchangeRequest::new(url, form, redactor);
         request.client.authorization = client;
@@ -425,46 +502,18 @@ impl CredentialRefresher for GoogleExternalAccount {
             &[AUDIENCE]
         };
         let mut errors = material.check_either(FILE, needed, &[AUDIENCE, TOKEN_TYPE]);
+
         if let Ok(account) = ExternalAccount::of(material) {
             let endpoints = self.endpoints(setup).into_iter();
             errors.extend(endpoints.filter_map(|e| google::check_endpoint(setup, &e)));
-            let (given, file) = (material.has(TOKEN), &account.credential_source.file);
-            match file {
-                _ if setup.config.identity().is_some() => {
-                    errors.extend(account.check_identity(setup))
-                }
-                Some(_) if given => {
-                    let problem = "excludes a token file: give one of them";
-                    errors.push(FieldError::new(TOKEN, problem));
-                }
-                Some(path) => {
-                    let field = match material.has(TOKEN_FILE) {
-                        true => TOKEN_FILE,
-                        false => FILE,
-                    };
-                    let problem = setup.check_token_file(path).err();
-                    errors.extend(problem.map(|problem| FieldError::new(field, problem)));
-                }
-                None if account.credential_source.environment_id.is_some() => {
-                    let names = [KEY_ID, SECRET_KEY, aws::REGION];
-                    let missing = names
-                        .into_iter()
-                        .filter(|name| !given && !material.has(name));
-                    let problem = "is missing: the file takes its token from AWS; give an access key, or --identity host";
-                    errors.extend(missing.map(|name| FieldError::new(name, problem)));
-                }
-                None if let Some(url) = &account.credential_source.url => {
-                    let is_allowed = given || setup.context.transport.rules.is_listed(url);
-                    let error = (!is_allowed).then(|| FieldError::new(FILE, UNLISTED_URL));
-                    errors.extend(error);
-                }
-                None if !given => {
-                    let problem = "is missing; give it, or subject_token";
-                    errors.push(FieldError::new(TOKEN_FILE, problem));
-                }
-                None => {}
+
+            if setup.config.identity().is_some() {
+                errors.extend(account.check_identity(setup));
+            } else {
+                errors.extend(account.check_token_source(setup));
             }
         }
+
         if setup.config.scopes.is_empty() {
             let problem = format!("are missing; {} includes all", google::CLOUD_PLATFORM);
             errors.push(FieldError::new("scopes", problem));
@@ -480,12 +529,15 @@ impl CredentialRefresher for GoogleExternalAccount {
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let account = ExternalAccount::of(&attempt.material)?;
+
         // Check both endpoints before anything is sent.
         let impersonation = google::checked_impersonation(attempt, FILE, account.impersonation())?;
+
         let first = match account.host_request(attempt) {
             Some(request @ HostRequest::Google(_)) => attempt.host_token(&request).await?,
             _ => account.federate(attempt).await?.minted,
         };
+
         match impersonation {
             Some(one) => Ok(Minted {
                 settings: first.settings,

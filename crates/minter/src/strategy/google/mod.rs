@@ -58,7 +58,8 @@ pub(crate) fn check_kind(kind: &str, expected: GoogleFileType) -> Result<(), Str
         return Ok(());
     }
     let hint = GoogleFileType::named(kind).map(|kind| format!("; use it with {}", kind.strategy));
-    let (expected, hint) = (expected.name, hint.unwrap_or_default());
+    let hint = hint.unwrap_or_default();
+    let expected = expected.name;
     Err(format!("does not have the type {expected}{hint}"))
 }
 
@@ -139,10 +140,12 @@ impl Impersonation {
         if scopes.is_empty() {
             scopes.push(CLOUD_PLATFORM.to_owned());
         }
+
         let mut body = json!({"scope": scopes, "lifetime": format!("{}s", self.lifetime_secs)});
         if !self.delegates.is_empty() {
             body["delegates"] = json!(self.delegates);
         }
+
         let request = IssuerRequest::json(&self.url, &body).bearer(token.expose());
         let request = request.expect("a token is plain ASCII, or it would not have been read");
         let redactor = Redactor::new([token]);
@@ -218,6 +221,7 @@ fn impersonated(answer: &IssuerResponse) -> Result<Minted, UnusableResponse> {
         #[serde(default)]
         expire_time: Value,
     }
+
     let wire: Wire = response::json(answer)?;
     let token = Secret::new(wire.access_token.as_bytes());
     let token = response::token(Some(token), "no accessToken")?;

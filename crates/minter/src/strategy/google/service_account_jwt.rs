@@ -120,6 +120,7 @@ impl<'a> SigningAccount<'a> {
                 email: file.client_email.into(),
             });
         }
+
         let pem = material.require(PRIVATE_KEY)?;
         let signer = AssertionSigner::rsa(pem).map_err(|p| bad_material(PRIVATE_KEY, &p))?;
         Ok(Self {
@@ -157,7 +158,7 @@ fn endpoint(setup: &Setup<'_>) -> (&'static str, String) {
 /// ([Google's documentation](https://developers.google.com/identity/protocols/oauth2/service-account#jwt-auth)).
 fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted, Failure> {
     if setup.material.has("subject") || setup.material.has(TARGET_AUDIENCE) {
-        let problem = "belongs to another universe than googleapis.com, which knows no subject and no target_audience";
+        let problem = "belongs to another universe than googleapis.com, which supports neither subject nor target_audience";
         return Err(bad_material(KEY_FILE, problem));
     }
     let claims = AssertionClaims {
@@ -166,6 +167,7 @@ fn self_signed(setup: &Setup<'_>, account: &SigningAccount<'_>) -> Result<Minted
         scope: Some(setup.config.scopes.join(" ")),
         ..AssertionClaims::dated(SystemTime::now(), ASSERTION_LIFETIME)
     };
+
     let token = account.signer.sign(&claims, PRIVATE_KEY)?;
     Ok(Minted::new(
         Secret::new(token.as_bytes()),
@@ -194,10 +196,11 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         );
         let mut endpoints = self.endpoints(setup).into_iter();
         errors.extend(endpoints.find_map(|e| google::check_endpoint(setup, &e)));
+
         let scopes = &setup.config.scopes;
         let problem = match (scopes.is_empty(), material.has(TARGET_AUDIENCE)) {
             (true, false) => "are missing; give scopes, or target_audience for an ID token",
-            (false, true) => "exclude target_audience; give one or the other",
+            (false, true) => "cannot be combined with target_audience; give one or the other",
             (true, true) | (false, false) => return errors,
         };
         errors.push(FieldError::new("scopes", problem));
@@ -210,9 +213,11 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         if account.is_foreign {
             return self_signed(attempt, &account);
         }
+
         let impersonated = google::impersonation(attempt, KEY_FILE);
         let impersonated = google::checked_impersonation(attempt, KEY_FILE, impersonated)?;
         let url = google::checked(attempt, endpoint(attempt))?;
+
         let target_audience = material.get(TARGET_AUDIENCE);
         let claims = AssertionClaims {
             iss: &account.email,
@@ -227,6 +232,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
             ..AssertionClaims::dated(attempt.context.skews.now(&url), ASSERTION_LIFETIME)
         };
         let assertion = account.signer.sign(&claims, PRIVATE_KEY)?;
+
         // Redact only the key: most of the key file is not secret, and redacting all of it would make errors
         // unreadable.
         let redactor = Redactor::new([&account.secret]);
@@ -236,6 +242,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
         if target_audience.is_some() {
             request.places = ID_TOKEN.into();
         }
+
         let minted = exchange(attempt, request).await?.minted;
         match impersonated {
             Some(one) => one.exchange(attempt, &minted.token).await,

@@ -41,9 +41,9 @@ impl CredentialRefresher for OAuth2ClientCredentials {
 
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let mut errors = client::check(setup);
-        errors.extend(
-            client::check_proof(&setup.material).filter(|_| setup.config.identity().is_none()),
-        );
+        if setup.config.identity().is_none() {
+            errors.extend(client::check_proof(&setup.material));
+        }
         errors.extend(entra::check_host(setup));
         errors.extend(entra::check(setup));
         errors
@@ -54,9 +54,12 @@ impl CredentialRefresher for OAuth2ClientCredentials {
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
-        if let Some(request) = entra::host_request(attempt).filter(|_| entra::is_direct(attempt)) {
+        if let Some(request) = entra::host_request(attempt)
+            && entra::is_direct(attempt)
+        {
             return attempt.host_token(&request).await;
         }
+
         let request = client::request(attempt, "client_credentials").await?;
         // The response should not contain a refresh token (RFC 6749 §4.4.3); ignore it.
         Ok(exchange(attempt, request).await?.minted)

@@ -24,17 +24,21 @@ const REFRESH_TOKEN: &str = "idp_refresh_token";
 
 const TOKEN_TYPE: &str = "urn:ietf:params:oauth:token-type:";
 
-/// An ID token with less time gives way to the refresh token.
+/// If the ID token expires sooner than this, the refresh token is exchanged instead.
 const ID_TOKEN_LIFETIME_MIN: Duration = Duration::from_secs(60);
 
 pub(super) const FIELDS: &[MaterialField] = &[
     MaterialField::public(
         TOKEN_URL,
-        "the token endpoint of an identity provider that issues the assertion (ID-JAG), instead of a key or a file",
+        "the token endpoint of an identity provider that issues the assertion (ID-JAG), \
+         instead of a key or a file",
     )
     .format(MaterialFormat::Url),
     MaterialField::public(CLIENT_ID, "the client's id at the identity provider"),
-    MaterialField::secret(CLIENT_SECRET, "the client's secret at the identity provider"),
+    MaterialField::secret(
+        CLIENT_SECRET,
+        "the client's secret at the identity provider",
+    ),
     MaterialField::public(
         AUDIENCE,
         "the identifier of the issuer for which the identity provider makes the assertion",
@@ -44,7 +48,8 @@ pub(super) const FIELDS: &[MaterialField] = &[
         .format(MaterialFormat::Path),
     MaterialField::secret(
         REFRESH_TOKEN,
-        "the user's refresh token from the identity provider, which is exchanged when there is no valid ID token",
+        "the user's refresh token from the identity provider, which is exchanged when there \
+         is no valid ID token",
     ),
 ];
 
@@ -56,30 +61,33 @@ pub(super) fn check(setup: &Setup<'_>, others: &[&str]) -> Vec<FieldError> {
         let problem = |field: &MaterialField| FieldError::new(field.name, "needs idp_token_url");
         return unused.map(problem).collect();
     };
+
     let mut errors = Vec::new();
-    let mut reject = |is_wrong: bool, field: &str, problem: &str| {
-        errors.extend(is_wrong.then(|| FieldError::new(field, problem)));
-    };
     for &name in others {
-        reject(material.has(name), name, "has no effect with idp_token_url");
+        if material.has(name) {
+            errors.push(FieldError::new(name, "has no effect with idp_token_url"));
+        }
     }
     for name in [CLIENT_ID, AUDIENCE] {
-        reject(
-            !material.has(name),
-            name,
-            "is missing; idp_token_url needs it",
-        );
+        if !material.has(name) {
+            errors.push(FieldError::new(name, "is missing; idp_token_url needs it"));
+        }
     }
-    let [token, file, refresh] = [ID_TOKEN, ID_TOKEN_FILE, REFRESH_TOKEN].map(|n| material.has(n));
-    let problem = "is missing; give it, or idp_id_token_file, or idp_refresh_token";
-    reject(!(token || file || refresh), ID_TOKEN, problem);
-    let problem = "excludes idp_id_token and idp_refresh_token";
-    reject(file && (token || refresh), ID_TOKEN_FILE, problem);
-    errors.extend(
-        admit(setup, url)
-            .err()
-            .map(|p| FieldError::new(TOKEN_URL, p)),
-    );
+
+    let has_file = material.has(ID_TOKEN_FILE);
+    let has_token = material.has(ID_TOKEN) || material.has(REFRESH_TOKEN);
+    if !has_file && !has_token {
+        let problem = "is missing; give it, or idp_id_token_file, or idp_refresh_token";
+        errors.push(FieldError::new(ID_TOKEN, problem));
+    }
+    if has_file && has_token {
+        let problem = "cannot be combined with idp_id_token and idp_refresh_token";
+        errors.push(FieldError::new(ID_TOKEN_FILE, problem));
+    }
+
+    if let Err(problem) = admit(setup, url) {
+        errors.push(FieldError::new(TOKEN_URL, problem));
+    }
     errors.extend(setup.check_path(ID_TOKEN_FILE));
     errors
 }
@@ -94,11 +102,11 @@ fn admit(setup: &Setup<'_>, url: &str) -> Result<(), String> {
 pub(super) async fn fetch(attempt: &Attempt<'_>, url: &str) -> Result<Secret, Failure> {
     let material = &attempt.material;
     admit(attempt, url).map_err(|problem| bad_material(TOKEN_URL, &problem))?;
-    let (form, redactor) = (
-        EncodedForm::new(TOKEN_EXCHANGE),
-        Redactor::new(material.secrets()),
-    );
+
+    let form = EncodedForm::new(TOKEN_EXCHANGE);
+    let redactor = Redactor::new(material.secrets());
     let mut request = ExchangeRequest::new(url.to_owned(), form, redactor);
+
     let is_valid = |token: &Secret| {
         let left = lifetime::of_jwt(token.expose_str().unwrap_or(""), Some(SystemTime::now()));
         left.is_some_and(|left| left >= ID_TOKEN_LIFETIME_MIN)
@@ -115,6 +123,7 @@ pub(super) async fn fetch(attempt: &Attempt<'_>, url: &str) -> Result<Secret, Fa
         (None, _) => (material.require_secret(ID_TOKEN)?.clone(), "id_token"),
     };
     request.add_secret("subject_token", subject.expose());
+
     let form = &mut request.form;
     form.add("subject_token_type", format!("{TOKEN_TYPE}{kind}"));
     form.add("requested_token_type", format!("{TOKEN_TYPE}id-jag"));
@@ -125,10 +134,14 @@ pub(super) async fn fetch(attempt: &Attempt<'_>, url: &str) -> Result<Secret, Fa
     }
     form.add("client_id", material.require(CLIENT_ID)?);
     form.add_some("client_secret", material.get(CLIENT_SECRET));
+
     let tokens = exchange(attempt, request).await.map_err(|mut failure| {
         failure.cause = format!("identity provider: {}", failure.cause);
         if failure.class == FailureClass::GrantRefused {
-            failure.remedy = "log in again with `evermint provider login`, and check that the identity provider allows this client to access the server".to_owned();
+            failure.remedy = "log in again with `evermint provider login`, and check \
+                              that the identity provider allows this client to access \
+                              the server"
+                .to_owned();
         }
         failure
     })?;

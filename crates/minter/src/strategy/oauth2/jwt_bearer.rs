@@ -116,10 +116,12 @@ fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let bad = |name: &'static str| move |problem: String| bad_material(name, &problem);
     let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM])
         .map_err(|e| bad_material(&e.field, &e.problem))?;
+
     let lifetime = material.get(LIFETIME).map(lifetime).transpose();
     let lifetime = lifetime.map_err(bad(LIFETIME))?.unwrap_or(DEFAULT_LIFETIME);
     let more = material.get(CLAIMS).map(claims).transpose();
     let iss = material.require(ISSUER)?;
+
     let claims = AssertionClaims {
         iss,
         sub: Some(material.get(SUBJECT).unwrap_or(iss)),
@@ -157,10 +159,12 @@ impl CredentialRefresher for OAuth2JwtBearer {
         } else if !material.has(identity_assertion::TOKEN_URL) {
             errors.extend(material.check_either(FILE, &[KEY, ISSUER], &own));
         }
+
         // An invalid key is reported by the check of its own field.
         let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM]);
         let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
         errors.extend(signer.err().filter(|error| error.field != KEY || is_key()));
+
         errors.extend(setup.check_path(FILE));
         errors.extend(client::check(setup));
         errors.extend(client::check_id(material));
@@ -170,6 +174,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let mut request = client::request(attempt, JWT_BEARER).await?;
+
         let identity_provider = attempt.material.get(identity_assertion::TOKEN_URL);
         match (identity_provider, attempt.material.get(FILE)) {
             (Some(url), _) => {
@@ -192,6 +197,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
                 request.proof = Proof::Timestamped;
             }
         }
+
         Ok(exchange(attempt, request).await?.minted)
     }
 }

@@ -74,15 +74,22 @@ impl CredentialRefresher for OAuth2RefreshToken {
         if let Some(minted) = Box::pin(code::mint(attempt)).await {
             return minted;
         }
+
         let old = attempt.material.require_secret(REFRESH_TOKEN)?;
         if let Some(token) = SoleToken::of(old) {
             return token.mint(SystemTime::now());
         }
+
         // Some issuers refuse a refresh with scopes (Salesforce), and others one without (Microsoft Entra).
-        let scope = attempt.material.get(LOGIN_SCOPE);
-        let scope = scope.filter(|_| attempt.config.scopes.is_empty());
+        let scope = if attempt.config.scopes.is_empty() {
+            attempt.material.get(LOGIN_SCOPE)
+        } else {
+            None
+        };
         let needs_scope = attempt.material.has(NEEDS_SCOPE);
-        let first = request(attempt, old, scope.filter(|_| needs_scope)).await?;
+        let first_scope = if needs_scope { scope } else { None };
+
+        let first = request(attempt, old, first_scope).await?;
         let classifier = attempt.classifier(&first.redactor, first.proof);
         let (answer, is_other) = ask(attempt, &classifier, &first).await?;
         let failure = match tokens_of(attempt, &first, &answer, is_other).await {
@@ -99,15 +106,19 @@ impl CredentialRefresher for OAuth2RefreshToken {
             }
             Err(failure) => failure,
         };
+
         // An issuer that refuses the form of a request has not used the refresh token.
         let is_malformed = failure.class == FailureClass::ConfigRefused
             && matches!(
                 &*classifier.code(&answer),
                 "invalid_request" | "invalid_scope"
             );
-        if needs_scope || scope.is_none() || !is_malformed {
+        let scope_may_help = is_malformed && scope.is_some() && !needs_scope;
+        if !scope_may_help {
             return Err(failure);
         }
+
+        // Retry with the scope. If that works, remember it, so that later mints need only one request.
         let second = request(attempt, old, scope).await?;
         let tokens = exchange(attempt, second).await?;
         let mut minted = tokens.renewing(REFRESH_TOKEN, old);

@@ -101,11 +101,12 @@ impl CredentialRefresher for OAuth2TokenExchange {
     fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
         let material = &setup.material;
         let mut errors = Vec::new();
+
         for Party { token, file, kind } in [SUBJECT, ACTOR] {
             let is_subject = token == SUBJECT.token;
             match (material.has(token), material.has(file)) {
                 (true, true) => {
-                    let problem = format!("excludes {file}: give one of them");
+                    let problem = format!("cannot be combined with {file}: give one of them");
                     errors.push(FieldError::new(token, problem));
                 }
                 (false, false) if is_subject && setup.uses(Identity::Cluster) => {}
@@ -120,6 +121,7 @@ impl CredentialRefresher for OAuth2TokenExchange {
             }
             errors.extend(setup.check_path(file));
         }
+
         errors.extend(client::check(setup));
         errors.extend(client::check_id(material));
         errors.extend(entra::check(setup));
@@ -129,11 +131,13 @@ impl CredentialRefresher for OAuth2TokenExchange {
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let material = &attempt.material;
         let mut request = client::request(attempt, TOKEN_EXCHANGE).await?;
+
         for Party { token, file, kind } in [SUBJECT, ACTOR] {
             let is_actor = token == ACTOR.token;
             if is_actor && !material.has(token) && !material.has(file) {
                 continue;
             }
+
             if let (None, Some(path)) = (material.secret(token), material.get(file)) {
                 request.add_secret(token, attempt.read_token_file(file, path).await?.expose());
                 request.proof = Proof::FromFile;
@@ -146,7 +150,9 @@ impl CredentialRefresher for OAuth2TokenExchange {
             }
             request.form.add(kind, material.get(kind).unwrap_or(JWT));
         }
+
         request.form.add_some(REQUESTED, material.get(REQUESTED));
+
         // `access_token` contains tokens of every type (RFC 8693 §2.2.1).
         Ok(exchange(attempt, request).await?.minted)
     }
