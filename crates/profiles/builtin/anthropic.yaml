@@ -28,7 +28,7 @@ credentials:
 config:
   - name: ANTHROPIC_BASE_URL
     aliases: [base_url]
-    description: Another base URL
+    description: A base URL to use instead of the default
     format: url
 endpoints:
   - {host: api.anthropic.com, port: 443, protocol: rest}

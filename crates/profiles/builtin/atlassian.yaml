@@ -27,7 +27,7 @@ credentials:
           - {name: refresh_token, aliases: [ATLASSIAN_REFRESH_TOKEN], required: true, secret: true}
           - {name: request_format, default: json}
 config:
-  - {name: ATLASSIAN_CLOUD_ID, aliases: [cloud_id], description: The site in the paths of the API; a login sets the first one, format: segment, env_vars: [ATLASSIAN_CLOUD_ID]}
+  - {name: ATLASSIAN_CLOUD_ID, aliases: [cloud_id], description: The site in the paths of the API; set to the first one available at login, format: segment, env_vars: [ATLASSIAN_CLOUD_ID]}
 endpoints:
   - {host: api.atlassian.com, port: 443, protocol: rest}
 # Confluence answers an expired token with 403 or 404 (n8n-io/n8n#37776). A 404 cannot be told from a missing page, and

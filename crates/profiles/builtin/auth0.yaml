@@ -41,7 +41,7 @@ credentials:
 config:
   - {name: AUTH0_TENANT, aliases: [tenant], description: "The name of the tenant, unless AUTH0_DOMAIN is given", format: label}
   - {name: AUTH0_REGION, aliases: [region], description: The region in the domain of the tenant, format: label, default: us}
-  - {name: AUTH0_DOMAIN, aliases: [domain], description: "A custom domain, or that of a tenant without a region; issuers.allow_endpoints of the replicas must list it", format: host}
+  - {name: AUTH0_DOMAIN, aliases: [domain], description: "A custom domain, or that of a tenant without a region; it must be listed in issuers.allow_endpoints on the replicas", format: host}
   - {name: API_HOST, aliases: [api_host], description: The host of your own API at which sandboxes may use the token, format: host}
 endpoints:
   - {host: "{AUTH0_TENANT}.{AUTH0_REGION}.auth0.com", port: 443, protocol: rest}

@@ -21,33 +21,33 @@ credentials:
             required: true
           - name: region
             aliases: [AWS_REGION, AWS_DEFAULT_REGION]
-            description: The region whose STS is asked
+            description: The region of the STS endpoint
             required: true
             format: label
           - name: role_session_name
             aliases: [AWS_ROLE_SESSION_NAME]
-            description: What the session is called in CloudTrail
+            description: The session name that appears in CloudTrail
           - name: duration_seconds
             description: Lifetime of a session, 900 to 43200 seconds and at most the role's maximum
             format: integer
           - name: policy
-            description: A session policy, which cuts the session down
+            description: A session policy that restricts the role's permissions
           - name: access_key_id
             aliases: [AWS_ACCESS_KEY_ID]
             description: The access key that assumes the role
             required: true
           - name: secret_access_key
             aliases: [AWS_SECRET_ACCESS_KEY]
-            description: Its secret
+            description: The secret of the access key
             required: true
             secret: true
           - name: session_token
             aliases: [AWS_SESSION_TOKEN]
-            description: Its session token, if it is of a session
+            description: The session token, if the access key is temporary
             secret: true
           - name: external_id
             aliases: [AWS_EXTERNAL_ID]
-            description: What the role's trust policy asks for
+            description: The external id that the role's trust policy requires
       - strategy: aws-sts-web-identity
         narrow: {keys: [policy, policy_arns]}
         additional_outputs:
@@ -60,17 +60,17 @@ credentials:
             required: true
           - name: region
             aliases: [AWS_REGION, AWS_DEFAULT_REGION]
-            description: The region whose STS is asked
+            description: The region of the STS endpoint
             required: true
             format: label
           - name: role_session_name
             aliases: [AWS_ROLE_SESSION_NAME]
-            description: What the session is called in CloudTrail
+            description: The session name that appears in CloudTrail
           - name: duration_seconds
             description: Lifetime of a session, 900 to 43200 seconds and at most the role's maximum
             format: integer
           - name: policy
-            description: A session policy, which cuts the session down
+            description: A session policy that restricts the role's permissions
           - name: web_identity_token_file
             aliases: [AWS_WEB_IDENTITY_TOKEN_FILE]
             description: A file on the replicas with the identity provider's token

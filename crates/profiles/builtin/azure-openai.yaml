@@ -40,7 +40,7 @@ credentials:
             required: true
           - name: client_secret
             aliases: [AZURE_CLIENT_SECRET, ARM_CLIENT_SECRET]
-            description: A client secret; or else client_private_key, or client_assertion_file
+            description: A client secret; alternatively, give client_private_key, or client_assertion_file
             secret: true
           - name: client_private_key
             aliases: [AZURE_CLIENT_CERTIFICATE, AZURE_CLIENT_CERTIFICATE_PATH]

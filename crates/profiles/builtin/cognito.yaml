@@ -41,7 +41,7 @@ config:
   - {name: COGNITO_DOMAIN, aliases: [domain], description: "The domain prefix of the user pool, unless it has a custom domain", format: label}
   - {name: COGNITO_REGION, aliases: [region, AWS_REGION], description: The region of the domain prefix, format: label}
   - {name: API_HOST, aliases: [api_host], description: The host at which sandboxes may use the token, format: host}
-  - {name: COGNITO_CUSTOM_DOMAIN, aliases: [custom_domain], description: The custom domain of the user pool; issuers.allow_endpoints of the replicas must list it, format: host}
+  - {name: COGNITO_CUSTOM_DOMAIN, aliases: [custom_domain], description: The custom domain of the user pool; it must be listed in issuers.allow_endpoints on the replicas, format: host}
 endpoints:
   - {host: "{API_HOST}", port: 443, protocol: rest}
 discovery:

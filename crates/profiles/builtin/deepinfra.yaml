@@ -11,7 +11,7 @@ credentials:
 config:
   - name: DEEPINFRA_BASE_URL
     aliases: [base_url]
-    description: Another base URL
+    description: A base URL to use instead of the default
     format: url
 endpoints:
   - {host: api.deepinfra.com, port: 443, protocol: rest}

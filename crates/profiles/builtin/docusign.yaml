@@ -35,7 +35,7 @@ credentials:
           - {name: client_auth, default: client_secret_basic}
 config:
   - {name: DOCUSIGN_AUTH_HOST, aliases: [auth_host], description: "The account server; account-d.docusign.com for a developer account", one_of: [account.docusign.com, account-d.docusign.com], default: account.docusign.com}
-  - {name: DOCUSIGN_ACCOUNT_ID, aliases: [account_id], description: The account in the paths of the API; a login sets the first one, format: segment, env_vars: [DOCUSIGN_ACCOUNT_ID]}
+  - {name: DOCUSIGN_ACCOUNT_ID, aliases: [account_id], description: The account in the paths of the API; set to the first one available at login, format: segment, env_vars: [DOCUSIGN_ACCOUNT_ID]}
   - {name: DOCUSIGN_BASE_URI, aliases: [base_uri], description: The URL of the API of that account, format: url, env_vars: [DOCUSIGN_BASE_URI]}
 endpoints:
   - {host: "*.docusign.net", port: 443, protocol: rest}

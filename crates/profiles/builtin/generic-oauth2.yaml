@@ -3,7 +3,7 @@
 id: generic-oauth2
 aliases: [generic, oauth2, oauth]
 display_name: Any OAuth 2.0 issuer
-description: A token of any issuer that speaks OAuth 2.0
+description: A token from any OAuth 2.0 issuer
 category: other
 credentials:
   - name: access_token
@@ -21,7 +21,7 @@ credentials:
             required: true
           - name: client_secret
             aliases: [OAUTH_CLIENT_SECRET, CLIENT_SECRET]
-            description: The client's secret; a public client has none
+            description: The client's secret; omit it for a public client
             secret: true
           - name: client_private_key
             description: The client's key, in place of a secret (private_key_jwt)
@@ -29,7 +29,7 @@ credentials:
           - name: client_key_id
             description: The id of that key; the kid of a JWK by default
           - name: client_auth
-            description: How the client proves itself; client_secret_post by default
+            description: The client authentication method; client_secret_post by default
             one_of: [client_secret_post, client_secret_basic, private_key_jwt]
           - name: refresh_token
             aliases: [OAUTH_REFRESH_TOKEN, REFRESH_TOKEN]
@@ -52,7 +52,7 @@ credentials:
             required: true
           - name: client_secret
             aliases: [OAUTH_CLIENT_SECRET, CLIENT_SECRET]
-            description: The client's secret, unless a key or a file proves the client
+            description: The client's secret, unless the client authenticates with a key or an assertion file
             secret: true
           - name: client_private_key
             description: The client's key, in place of a secret (private_key_jwt)
@@ -60,7 +60,7 @@ credentials:
           - name: client_key_id
             description: The id of that key; the kid of a JWK by default
           - name: client_auth
-            description: How the client proves itself; client_secret_post by default
+            description: The client authentication method; client_secret_post by default
             one_of: [client_secret_post, client_secret_basic, private_key_jwt]
       - strategy: oauth2-token-exchange
         narrow: {keys: [scope, resource, audience], by: [grant, token-exchange]}

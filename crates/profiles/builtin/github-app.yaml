@@ -31,15 +31,15 @@ credentials:
           secret: true
         - name: installation_id
           aliases: [GITHUB_APP_INSTALLATION_ID, GITHUB_INSTALLATION_ID]
-          description: The number of the installation
+          description: The numeric id of the installation
           required: true
           format: integer
         - name: repositories
-          description: Cuts the token down to these repositories, parted by commas
+          description: Restricts the token to these repositories, separated by commas
         - name: repository_ids
-          description: The same by number
+          description: Restricts the token to these repository ids, separated by commas
         - name: permissions
-          description: Cuts the token down to these permissions, as JSON
+          description: Restricts the token to these permissions, as JSON
 config:
   - name: GITHUB_HOST
     aliases: [GH_HOST, github_host]

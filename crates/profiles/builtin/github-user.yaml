@@ -30,7 +30,7 @@ credentials:
           - {name: client_secret, aliases: [GITHUB_CLIENT_SECRET], required: true, secret: true}
           - {name: refresh_token, aliases: [GITHUB_REFRESH_TOKEN], required: true, secret: true}
 config:
-  - {name: GITHUB_HOST, aliases: [GH_HOST, github_host], description: The host of an Enterprise Server; issuers.allow_endpoints of the replicas must list it, format: host}
+  - {name: GITHUB_HOST, aliases: [GH_HOST, github_host], description: The host of an Enterprise Server; it must be listed in issuers.allow_endpoints on the replicas, format: host}
 endpoints:
   - {host: api.github.com, port: 443, protocol: rest}
   - {host: uploads.github.com, port: 443, protocol: rest}

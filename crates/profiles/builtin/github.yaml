@@ -1,11 +1,11 @@
 id: github
 aliases: [github-token, gh]
 display_name: GitHub
-description: GitHub's API and repositories, with a token that somebody made
+description: GitHub's API and repositories, with a personal access token
 category: source-control
 credentials:
   - name: api_token
-    description: A personal access token, best a fine-grained one with an end
+    description: A personal access token, preferably a fine-grained one with an expiry date
     env_vars: [GITHUB_TOKEN, GH_TOKEN]
     required: true
     auth_style: bearer

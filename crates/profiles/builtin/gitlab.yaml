@@ -28,7 +28,7 @@ credentials:
           - {name: client_secret, aliases: [GITLAB_CLIENT_SECRET], secret: true}
           - {name: refresh_token, aliases: [GITLAB_REFRESH_TOKEN], required: true, secret: true}
 config:
-  - {name: GITLAB_HOST, aliases: [gitlab_host], description: The host of a server of your own; issuers.allow_endpoints of the replicas must list it, format: host, default: gitlab.com}
+  - {name: GITLAB_HOST, aliases: [gitlab_host], description: The host of a self-managed server; it must be listed in issuers.allow_endpoints on the replicas, format: host, default: gitlab.com}
 endpoints:
   # The API takes the paths of projects and files as one segment, as in /projects/acme%2Fapi.
   - {host: "{GITLAB_HOST}", port: 443, protocol: rest, allow_encoded_slash: true}

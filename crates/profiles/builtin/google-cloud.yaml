@@ -27,7 +27,7 @@ credentials:
               - GCP_SERVICE_ACCOUNT_JSON
               - GCP_SERVICE_ACCOUNT_KEY
               - GCP_SA_KEY
-            description: The whole key file of the service account; or else client_email and private_key
+            description: The whole key file of the service account; alternatively, give client_email and private_key
             secret: true
           - name: client_email
             aliases: [GOOGLE_CLIENT_EMAIL]
@@ -52,7 +52,7 @@ credentials:
               - GOOGLE_APPLICATION_CREDENTIALS
               - GOOGLE_APPLICATION_CREDENTIALS_JSON
               - GOOGLE_CREDENTIALS
-            description: The file of gcloud's application default credentials; or else its fields
+            description: The file of gcloud's application default credentials; alternatively, give its fields separately
             secret: true
           - name: client_id
             aliases: [GOOGLE_CLIENT_ID]
@@ -77,14 +77,14 @@ credentials:
               - GOOGLE_APPLICATION_CREDENTIALS
               - GOOGLE_APPLICATION_CREDENTIALS_JSON
               - GOOGLE_CREDENTIALS
-            description: The file of a workload identity federation; or else its fields
+            description: The configuration file for workload identity federation; alternatively, give its fields separately
             secret: true
           - name: audience
             description: The workload identity provider's full resource name
           - name: subject_token_file
             description: A file on the replicas with the token that is exchanged
           - name: service_account_email
-            description: The service account to act as
+            description: The service account to impersonate
       - strategy: oauth2-refresh-token
         narrow: {keys: [scope]}
         token_url: https://oauth2.googleapis.com/token
@@ -115,7 +115,7 @@ config:
     env_vars: [GOOGLE_CLOUD_PROJECT]
   - name: GOOGLE_CLOUD_QUOTA_PROJECT
     aliases: [quota_project, quota_project_id]
-    description: The project whose quota the calls of a user count against; the one of gcloud's file unless it is given
+    description: The project whose quota the calls of a user count against; defaults to the project in gcloud's credentials file
     format: segment
     env_vars: [GOOGLE_CLOUD_QUOTA_PROJECT]
 endpoints:

@@ -31,7 +31,7 @@ credentials:
               - GCP_SERVICE_ACCOUNT_KEY
               - GCP_SA_KEY
               - VERTEX_SERVICE_ACCOUNT_JSON
-            description: The whole key file of the service account; or else client_email and private_key
+            description: The whole key file of the service account; alternatively, give client_email and private_key
             secret: true
           - name: client_email
             aliases: [GOOGLE_CLIENT_EMAIL]
@@ -56,7 +56,7 @@ credentials:
               - GOOGLE_APPLICATION_CREDENTIALS
               - GOOGLE_APPLICATION_CREDENTIALS_JSON
               - GOOGLE_CREDENTIALS
-            description: The file of gcloud's application default credentials; or else its fields
+            description: The file of gcloud's application default credentials; alternatively, give its fields separately
             secret: true
           - name: client_id
             aliases: [GOOGLE_CLIENT_ID]
@@ -81,14 +81,14 @@ credentials:
               - GOOGLE_APPLICATION_CREDENTIALS
               - GOOGLE_APPLICATION_CREDENTIALS_JSON
               - GOOGLE_CREDENTIALS
-            description: The file of a workload identity federation; or else its fields
+            description: The configuration file for workload identity federation; alternatively, give its fields separately
             secret: true
           - name: audience
             description: The workload identity provider's full resource name
           - name: subject_token_file
             description: A file on the replicas with the token that is exchanged
           - name: service_account_email
-            description: The service account to act as
+            description: The service account to impersonate
       - strategy: oauth2-refresh-token
         narrow: {keys: [scope]}
         token_url: https://oauth2.googleapis.com/token
@@ -121,7 +121,7 @@ config:
       - ANTHROPIC_VERTEX_PROJECT_ID
       - GOOGLE_CLOUD_PROJECT
       - GCP_PROJECT_ID
-    description: The Google Cloud project; the one of the key file unless it is given
+    description: The Google Cloud project; defaults to the project in the key file
     format: segment
     env_vars: [VERTEX_AI_PROJECT_ID, ANTHROPIC_VERTEX_PROJECT_ID]
   - name: VERTEX_AI_REGION
@@ -133,18 +133,18 @@ config:
       - CLOUD_ML_REGION
       - GOOGLE_CLOUD_LOCATION
       - GOOGLE_CLOUD_REGION
-    description: The region, or global, us, eu; if it is not given, the one of the base URL, and global for Claude
+    description: The region, or global, us, eu; defaults to the region in the base URL, and to global for Claude
     format: label
     default: us-central1
     env_vars: [VERTEX_AI_REGION, CLOUD_ML_REGION]
   - name: VERTEX_AI_QUOTA_PROJECT_ID
     aliases: [quota_project, quota_project_id, GOOGLE_CLOUD_QUOTA_PROJECT]
-    description: The project whose quota the calls of a user count against; the one of gcloud's file unless it is given
+    description: The project whose quota the calls of a user count against; defaults to the project in gcloud's credentials file
     format: segment
     env_vars: [GOOGLE_CLOUD_QUOTA_PROJECT]
   - name: VERTEX_AI_PUBLISHER
     aliases: [publisher]
-    description: anthropic to speak Anthropic's protocol whatever the model is called
+    description: Set to anthropic to use Anthropic's protocol regardless of the model's name
     one_of: ["", anthropic, google, openapi]
     default: ""
   - name: VERTEX_BASE_URL

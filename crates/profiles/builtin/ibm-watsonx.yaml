@@ -24,7 +24,7 @@ credentials:
             - IC_API_KEY
             - WATSONX_API_KEY
             - WATSONX_APIKEY
-          description: The API key of a user or, better, of a service ID
+          description: The API key of a service ID (recommended) or of a user
           required: true
           secret: true
 config:

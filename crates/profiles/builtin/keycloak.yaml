@@ -26,7 +26,7 @@ credentials:
           - {name: client_secret, aliases: [KEYCLOAK_CLIENT_SECRET], secret: true}
           - {name: refresh_token, aliases: [KEYCLOAK_REFRESH_TOKEN], required: true, secret: true}
 config:
-  - {name: KEYCLOAK_HOST, aliases: [host], description: The host of Keycloak; issuers.allow_endpoints of the replicas must list it, required: true, format: host}
+  - {name: KEYCLOAK_HOST, aliases: [host], description: The host of Keycloak; it must be listed in issuers.allow_endpoints on the replicas, required: true, format: host}
   - {name: KEYCLOAK_REALM, aliases: [realm], description: The realm, required: true, format: segment}
   - {name: API_HOST, aliases: [api_host], description: The host at which sandboxes may use the token, format: host}
 endpoints:

@@ -39,7 +39,7 @@ credentials:
             required: true
           - name: client_secret
             aliases: [AZURE_CLIENT_SECRET, ARM_CLIENT_SECRET, MS_GRAPH_CLIENT_SECRET]
-            description: A client secret; or else client_private_key, or client_assertion_file
+            description: A client secret; alternatively, give client_private_key, or client_assertion_file
             secret: true
           - name: client_private_key
             aliases: [AZURE_CLIENT_CERTIFICATE, AZURE_CLIENT_CERTIFICATE_PATH]
@@ -85,7 +85,7 @@ credentials:
             required: true
           - name: client_secret
             aliases: [AZURE_CLIENT_SECRET, ARM_CLIENT_SECRET, MS_GRAPH_CLIENT_SECRET]
-            description: The client secret; a public client has none
+            description: The client secret; omit it for a public client
             secret: true
           - name: refresh_token
             aliases: [AZURE_REFRESH_TOKEN, MS_GRAPH_REFRESH_TOKEN]

@@ -12,7 +12,7 @@ credentials:
 config:
   - name: NVIDIA_BASE_URL
     aliases: [base_url]
-    description: Another base URL
+    description: A base URL to use instead of the default
     format: url
 endpoints:
   - {host: integrate.api.nvidia.com, port: 443, protocol: rest}

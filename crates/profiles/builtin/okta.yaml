@@ -18,7 +18,7 @@ credentials:
         material:
           - {name: client_id, aliases: [OKTA_CLIENT_ID], required: true}
           - {name: client_secret, aliases: [OKTA_CLIENT_SECRET], required: true, secret: true}
-          - {name: client_private_key, aliases: [OKTA_PRIVATE_KEY, OKTA_CLIENT_PRIVATEKEY], description: In place of client_secret, secret: true}
+          - {name: client_private_key, aliases: [OKTA_PRIVATE_KEY, OKTA_CLIENT_PRIVATEKEY], description: An alternative to client_secret, secret: true}
           - {name: client_key_id, aliases: [OKTA_KEY_ID, OKTA_CLIENT_PRIVATEKEYID]}
           - {name: client_auth, default: client_secret_basic}
           # With this setting, a private key is used at this server, and not at the org's.
@@ -73,9 +73,9 @@ credentials:
           - {name: client_key_id, aliases: [OKTA_KEY_ID, OKTA_CLIENT_PRIVATEKEYID]}
 config:
   - {name: OKTA_ORG, aliases: [org], description: The name of the org before its domain, required: true, format: label}
-  - {name: OKTA_AUTHORIZATION_SERVER, aliases: [authorization_server], description: "The id of a custom authorization server; org for a login at the org's own, whose tokens are for Okta's API", format: segment, default: default}
+  - {name: OKTA_AUTHORIZATION_SERVER, aliases: [authorization_server], description: "The id of a custom authorization server; use org to log in at the org authorization server, whose tokens are for Okta's API", format: segment, default: default}
   - {name: OKTA_DOMAIN, aliases: [domain], description: The domain of the cell, one_of: [okta.com, oktapreview.com, okta-emea.com, okta-gov.com, okta.mil], default: okta.com}
-  - {name: OKTA_CUSTOM_DOMAIN, aliases: [custom_domain], description: A custom domain of the org; issuers.allow_endpoints of the replicas must list it, format: host}
+  - {name: OKTA_CUSTOM_DOMAIN, aliases: [custom_domain], description: A custom domain of the org; it must be listed in issuers.allow_endpoints on the replicas, format: host}
   - {name: API_HOST, aliases: [api_host], description: The host of your own API at which sandboxes may use the token, format: host}
 endpoints:
   - {host: "{OKTA_ORG}.{OKTA_DOMAIN}", port: 443, protocol: rest}

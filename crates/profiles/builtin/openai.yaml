@@ -1,7 +1,7 @@
 id: openai
 aliases: [open-ai]
 display_name: OpenAI
-description: OpenAI's API, or one that speaks like it
+description: OpenAI's API, or an OpenAI-compatible API
 category: inference
 credentials:
   - name: api_key
@@ -22,7 +22,7 @@ credentials:
 config:
   - name: OPENAI_BASE_URL
     aliases: [base_url]
-    description: Another base URL
+    description: A base URL to use instead of the default
     format: url
 endpoints:
   - {host: api.openai.com, port: 443, protocol: rest}

@@ -25,7 +25,7 @@ credentials:
           - {name: refresh_token, aliases: [PIPEDRIVE_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
 config:
-  - {name: PIPEDRIVE_API_DOMAIN, aliases: [api_domain], description: The URL of the company's API; a login sets it, format: url, env_vars: [PIPEDRIVE_API_DOMAIN]}
+  - {name: PIPEDRIVE_API_DOMAIN, aliases: [api_domain], description: The URL of the company's API; set automatically at login, format: url, env_vars: [PIPEDRIVE_API_DOMAIN]}
 endpoints:
   - {host: api.pipedrive.com, port: 443, protocol: rest}
   - {host: "*.pipedrive.com", port: 443, protocol: rest}

@@ -28,7 +28,7 @@ credentials:
           - {name: refresh_token, aliases: [QUICKBOOKS_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
 config:
-  - {name: QUICKBOOKS_REALM_ID, aliases: [realm_id, realmId], description: The company in the paths of the API; a login sets it, format: segment, env_vars: [QUICKBOOKS_REALM_ID]}
+  - {name: QUICKBOOKS_REALM_ID, aliases: [realm_id, realmId], description: The company in the paths of the API; set automatically at login, format: segment, env_vars: [QUICKBOOKS_REALM_ID]}
 endpoints:
   - {host: quickbooks.api.intuit.com, port: 443, protocol: rest}
   - {host: sandbox-quickbooks.api.intuit.com, port: 443, protocol: rest}

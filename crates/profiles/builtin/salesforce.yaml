@@ -36,8 +36,8 @@ credentials:
           - {name: client_secret, aliases: [SALESFORCE_CLIENT_SECRET], required: true, secret: true}
 config:
   - {name: SALESFORCE_DOMAIN, aliases: [domain], description: "The name before .my.salesforce.com: acme, acme--uat.sandbox or acme-dev-ed.develop. Client credentials and sandboxes need it; without it, users of any org log in at login.salesforce.com", format: subdomain}
-  - {name: SALESFORCE_INSTANCE_URL, aliases: [instance_url], description: The URL of the org's API; a login sets it, format: url, env_vars: [SALESFORCE_INSTANCE_URL]}
-  - {name: SALESFORCE_API_HOST, description: The host of that URL; a login sets it, format: host}
+  - {name: SALESFORCE_INSTANCE_URL, aliases: [instance_url], description: The URL of the org's API; set automatically at login, format: url, env_vars: [SALESFORCE_INSTANCE_URL]}
+  - {name: SALESFORCE_API_HOST, description: The host of that URL; set automatically at login, format: host}
 endpoints:
   - {host: "{SALESFORCE_DOMAIN}.my.salesforce.com", port: 443, protocol: rest}
   - {host: "{SALESFORCE_API_HOST}", port: 443, protocol: rest}

@@ -5,7 +5,7 @@ description: Services on the SAP Business Technology Platform
 category: data
 credentials:
   - name: access_token
-    description: An access token with the client of a service key
+    description: An access token for the OAuth client in a service key
     env_vars: [SAP_ACCESS_TOKEN]
     required: true
     auth_style: bearer

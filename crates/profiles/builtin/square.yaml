@@ -22,7 +22,7 @@ credentials:
           parameters: {session: "false"}
         material:
           - {name: client_id, aliases: [SQUARE_CLIENT_ID], required: true}
-          - {name: client_secret, aliases: [SQUARE_CLIENT_SECRET], description: A login needs it; a refresh token of the PKCE flow does not, secret: true}
+          - {name: client_secret, aliases: [SQUARE_CLIENT_SECRET], description: Required to log in; not required for a refresh token from the PKCE flow, secret: true}
           - {name: refresh_token, aliases: [SQUARE_REFRESH_TOKEN], required: true, secret: true}
           - {name: request_format, default: json}
 config:

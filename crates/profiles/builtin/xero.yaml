@@ -28,7 +28,7 @@ credentials:
           - {name: refresh_token, aliases: [XERO_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
 config:
-  - {name: XERO_TENANT_ID, aliases: [tenant], description: The organisation for the header xero-tenant-id; a login sets the first one, format: segment, env_vars: [XERO_TENANT_ID]}
+  - {name: XERO_TENANT_ID, aliases: [tenant], description: The organisation for the header xero-tenant-id; set to the first one available at login, format: segment, env_vars: [XERO_TENANT_ID]}
 endpoints:
   - {host: api.xero.com, port: 443, protocol: rest}
 discovery:

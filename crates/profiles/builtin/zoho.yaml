@@ -30,8 +30,8 @@ credentials:
           - {name: refresh_token, aliases: [ZOHO_REFRESH_TOKEN], required: true, secret: true}
 config:
   - {name: ZOHO_ACCOUNTS_HOST, aliases: [accounts_host], description: The accounts server of the data center, one_of: [accounts.zoho.com, accounts.zoho.eu, accounts.zoho.in, accounts.zoho.com.au, accounts.zoho.jp, accounts.zoho.com.cn, accounts.zoho.sa, accounts.zoho.uk, accounts.zohocloud.ca], default: accounts.zoho.com}
-  - {name: ZOHO_API_DOMAIN, aliases: [api_domain], description: The URL of the data center's API; a login sets it, format: url, env_vars: [ZOHO_API_DOMAIN]}
-  - {name: ZOHO_API_HOST, description: The host of that URL; a login sets it, format: host}
+  - {name: ZOHO_API_DOMAIN, aliases: [api_domain], description: The URL of the data center's API; set automatically at login, format: url, env_vars: [ZOHO_API_DOMAIN]}
+  - {name: ZOHO_API_HOST, description: The host of that URL; set automatically at login, format: host}
 endpoints:
   - {host: "*.zohoapis.com", port: 443, protocol: rest}
   - {host: "*.zohoapis.eu", port: 443, protocol: rest}

@@ -26,7 +26,7 @@ credentials:
           redirect_port: exact
         material:
           - {name: client_id, aliases: [ZOOM_CLIENT_ID], required: true}
-          - {name: client_secret, aliases: [ZOOM_CLIENT_SECRET], description: A public client has none, secret: true}
+          - {name: client_secret, aliases: [ZOOM_CLIENT_SECRET], description: The client secret; omit it for a public client, secret: true}
           - {name: refresh_token, aliases: [ZOOM_REFRESH_TOKEN], required: true, secret: true}
           - {name: client_auth, default: client_secret_basic}
 endpoints:

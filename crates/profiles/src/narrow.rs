@@ -19,7 +19,7 @@ pub(crate) fn problem(spec: &RefreshSpec) -> Option<String> {
     let mut keys = spec.narrow.keys.iter();
     if let Some(key) = keys.find(|key| !known.contains(&key.as_str())) {
         return Some(match known {
-            [] => format!("is not for {strategy}, which cannot narrow tokens"),
+            [] => format!("does not apply to {strategy}, which cannot narrow tokens"),
             _ => format!(
                 "has the key {key:?}; {strategy} can narrow {}",
                 known.join(", ")

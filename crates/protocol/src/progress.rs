@@ -42,7 +42,9 @@ pub enum Impairment {
     #[error("it cannot write its mint journal")]
     JournalFails,
     /// Its disk was damaged or set back. It does not vote until it has the data again.
-    #[error("its disk has lost data, which it needs a majority of the other replicas to restore")]
+    #[error(
+        "its disk has lost data, and restoring the data requires a majority of the other replicas"
+    )]
     LostData,
     /// Only a replica of release 0.1.3 reports this: its requests do not reach an issuer. It still counts for a majority.
     #[error("it cannot send to an issuer that other replicas reach")]

@@ -142,10 +142,10 @@ pub fn why_standby(voters: usize, health: VoterHealth) -> &'static str {
         VoterHealth::Settling => "it has to be caught up for a while before it may vote",
         VoterHealth::Silent | VoterHealth::Lost => "it does not answer",
         VoterHealth::Stable if voters >= VOTERS_MAX => {
-            "enough replicas vote; it replaces one that is lost"
+            "enough replicas vote; it is a standby in case a voter is lost"
         }
         VoterHealth::Stable => {
-            "an even number of voters would tolerate no more failures; it replaces one that is lost"
+            "an even number of voters would tolerate no more failures; it is a standby in case a voter is lost"
         }
     }
 }

@@ -17,7 +17,8 @@ pub enum Error {
     },
     /// The KEK file is readable by its group or by others.
     #[error(
-        "the KEK file {path} may be read by others (mode {mode:04o}); run `chmod 600 {path}`, or allow it in the configuration"
+        "the KEK file {path} may be read by others (mode {mode:04o}); run `chmod 600 {path}`, \
+         or allow it in the configuration"
     )]
     KekFileOpen {
         /// The file.
@@ -40,7 +41,8 @@ pub enum Error {
     },
     /// The KEK has the wrong format.
     #[error(
-        "{origin} contains no KEK: {problem}; expected are 32 random bytes in base64 or hex (create them with `openssl rand -base64 32`)"
+        "{origin} contains no KEK: {problem}; expected 32 random bytes in base64 or hex \
+         (create them with `openssl rand -base64 32`)"
     )]
     KekMalformed {
         /// The source of the KEK.
@@ -50,7 +52,9 @@ pub enum Error {
     },
     /// The data key was wrapped with another KEK.
     #[error(
-        "data key {} was wrapped with KEK {expected}, but this replica has KEK {got}; start the replica with KEK {expected}, as its only KEK or, during a KEK rotation, as the former one (kek_former_file, _env or _command)",
+        "data key {} was wrapped with KEK {expected}, but this replica has KEK {got}; start \
+         the replica with KEK {expected}, as its only KEK or, during a KEK rotation, as the \
+         former one (kek_former_file, _env or _command)",
         data_key.0
     )]
     WrongKek {
@@ -72,7 +76,7 @@ pub enum Error {
     #[error("data key {} is not loaded; wait until this replica's state is up to date", .0.0)]
     UnknownDataKey(DataKeyId),
     /// The value was modified, or was sealed for another place.
-    #[error("cannot decrypt {0}: it was modified, or sealed for another place")]
+    #[error("cannot decrypt {0}: it was modified, or encrypted for a different record")]
     Refused(String),
     /// The operating system provided no random bytes.
     #[error("the operating system provided no random bytes")]

@@ -140,7 +140,7 @@ const PREFIX: &str = "evermint-join-1";
 /// The text is not a join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "is not a join token; create one with `evermint cluster join-token` and pass it completely"
+    "is not a join token; create one with `evermint cluster join-token` and pass the entire value"
 )]
 pub struct InvalidJoinToken;
 

@@ -128,7 +128,7 @@ impl State {
             None => " --issuer https://HOST",
         };
         Err(format!(
-            "an admin allows it with `evermint cluster identity set{url} --allow-workspace {workspace}`"
+            "an admin can allow it with `evermint cluster identity set{url} --allow-workspace {workspace}`"
         ))
     }
 }

@@ -215,7 +215,7 @@ impl ExpectedIssuer {
                 Ok(())
             }
             (Some(_), None) => Err(
-                "the redirect comes from another issuer; if it is the right one, the setting authorization_issuer has to name it",
+                "the redirect comes from another issuer; if that issuer is correct, set authorization_issuer to it",
             ),
         }
     }

@@ -100,7 +100,7 @@ pub fn warning(
             "replace it now: get a new one from the issuer and configure the refresh with it"
         }
         left if left <= SOON => {
-            "replace it in time: get a new one from the issuer and configure the refresh with it"
+            "replace it before it expires: get a new one from the issuer and configure the refresh with it"
         }
         _ => return None,
     };

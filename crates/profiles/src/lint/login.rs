@@ -21,7 +21,7 @@ impl Lint<'_> {
     pub(super) fn login(&mut self, path: &str, spec: &RefreshSpec, sources: &Sources<'_>) {
         let rules = &spec.login;
         if !rules.is_default() && spec.strategy != Strategy::OAuth2RefreshToken {
-            let problem = format!("is not for {}, which needs no login", spec.strategy);
+            let problem = format!("does not apply to {}, which needs no login", spec.strategy);
             self.error(path, problem);
         }
         for (name, value) in &rules.parameters {
@@ -29,7 +29,7 @@ impl Lint<'_> {
                 _ if OWN.contains(&name.as_str()) => "is set by the login itself",
                 Some(source) if sources.contains_key(source) => continue,
                 None if !value.contains(['{', '}']) => continue,
-                _ => "must be a text, or one {NAME} of public material or a config key",
+                _ => "must be literal text, or one {NAME} of public material or a config key",
             };
             self.error(format!("{path}.parameters.{name}"), problem);
         }

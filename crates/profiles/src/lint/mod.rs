@@ -266,7 +266,7 @@ impl<'p> Lint<'p> {
             ("login_lifetime_days", spec.login_lifetime_days),
         ] {
             if days.is_some() && !spec.strategy.has_lasting_grant() {
-                let problem = format!("is not for {}, which needs no login", spec.strategy);
+                let problem = format!("does not apply to {}, which needs no login", spec.strategy);
                 self.error(format!("{path}.{name}"), problem);
             }
         }
