@@ -56,10 +56,12 @@ pub struct DiffArgs {
     /// A YAML file, a directory of them, or - for standard input (repeatable).
     #[arg(long, short = 'f', required = true, value_name = "FILE|DIR")]
     file: Vec<PathBuf>,
-    /// Also delete the objects of the set that these files do not declare any more, in the workspaces that they list.
+    /// Also delete objects that belong to this set but are no longer in its files. Only affects workspaces that the
+    /// files list.
     #[arg(long)]
     prune: bool,
-    /// Names the files for --prune. By default, their field `set` does, or else their absolute paths.
+    /// Name of the set of objects that these files manage, for --prune. Default: their `set` field, or else their
+    /// absolute paths.
     #[arg(long, value_name = "NAME")]
     set: Option<String>,
     /// Move declared objects that belong to another set, or to none, into this one.
@@ -74,7 +76,7 @@ pub struct ApplyArgs {
     /// Do not ask before a grant is deleted.
     #[arg(long, short = 'y')]
     yes: bool,
-    /// Ask issuers before a provider is created, and wait for a token of each declared credential, at most for this time
+    /// Check new providers with their issuers, and wait up to TIME until each declared credential has a token
     /// (default 60s). The exit code is 1 if a mint fails, and 3 if there is no outcome in time.
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "60s")]
     wait: Option<Time>,
@@ -93,6 +95,7 @@ impl DiffArgs {
             .or_else(|| files.set.clone())
             .filter(|set| !set.is_empty());
         let set = named.unwrap_or_else(|| set_of_paths(&self.file));
+
         let pruning = match (self.prune, set.is_empty()) {
             (false, _) => Pruning::default(),
             (true, false) => prune::plan(&files, &set, client).await?,
@@ -117,14 +120,7 @@ impl DiffArgs {
     }
 
     async fn compare(&self, client: &ClientContext) -> Result<Report> {
-        let (
-            files,
-            set,
-            Pruning {
-                obsolete,
-                left_alone,
-            },
-        ) = self.prepare(client).await?;
+        let (files, set, pruning) = self.prepare(client).await?;
         let plan = Sender {
             files: &files,
             set: &set,
@@ -134,13 +130,16 @@ impl DiffArgs {
         }
         .plan()
         .await?;
+
         let mut changes: Vec<_> = plan
             .iter()
             .filter_map(|(name, result)| changed(name, result.action(), result))
             .collect();
-        let warnings = warn(&files, &plan, left_alone);
+        let warnings = warn(&files, &plan, pruning.left_alone);
         let unchanged = plan.len() - changes.len();
+        let obsolete = pruning.obsolete;
         changes.extend(obsolete.keys().map(|name| deleted(name, &obsolete)));
+
         Ok(Report {
             set,
             applied: false,
@@ -154,17 +153,15 @@ impl DiffArgs {
 impl ApplyArgs {
     /// Makes the cluster match the files.
     pub async fn run(self, client: &ClientContext) -> Result<ExitCode> {
-        let Some(args) = self.files.filter(|_| !self.schema) else {
-            return stdio::write(&format!("{:#}\n", *schema::SCHEMA)).map(|()| ExitCode::SUCCESS);
+        let args = match self.files {
+            Some(args) if !self.schema => args,
+            _ => {
+                stdio::write(&format!("{:#}\n", *schema::SCHEMA))?;
+                return Ok(ExitCode::SUCCESS);
+            }
         };
-        let (
-            files,
-            set,
-            Pruning {
-                obsolete,
-                left_alone,
-            },
-        ) = args.prepare(client).await?;
+
+        let (files, set, pruning) = args.prepare(client).await?;
         let sender = Sender {
             files: &files,
             set: &set,
@@ -173,59 +170,21 @@ impl ApplyArgs {
             client,
         };
         let plan = sender.plan().await?;
+
         let problems = conflicts::secret_files(&files, &plan);
         if !problems.is_empty() {
             return Err(files::refusal(&problems));
         }
-        let warnings = warn(&files, &plan, left_alone);
-        let grants: Vec<_> = obsolete
-            .iter()
-            .filter(|(_, has_grant)| **has_grant)
-            .map(|(name, _)| name.to_string())
-            .collect();
-        if !grants.is_empty() && !self.yes {
-            note(&format!(
-                "--prune deletes the grant of {}",
-                grants.join(", ")
-            ));
-            confirm("Only a new login brings a grant back. Continue?")?;
-        }
-        for (name, result) in &plan {
-            let mut strategies = result
-                .changes
-                .iter()
-                .filter(|c| c.field.starts_with("refresh.") && c.field.ends_with(".strategy"));
-            if strategies
-                .any(|change| is_without_grant(&change.to) && !is_without_grant(&change.from))
-            {
-                ConsentArgs { yes: self.yes }.ask(&format!("the grant of {name}"), client)?;
-            }
-        }
+        let warnings = warn(&files, &plan, pruning.left_alone);
+        let obsolete = pruning.obsolete;
+        confirm_lost_grants(&plan, &obsolete, ConsentArgs { yes: self.yes }, client)?;
+
         let mut changes = Vec::new();
         let mut has_failed = false;
         let mut result = sender
             .execute(&plan, |name, result| {
-                let planned = &plan[name];
                 has_failed |= !result.problems.is_empty() && !result.pending;
-
-                // After a lost answer, the repeated call finds the change done.
-                let (action, told) = match result.action() {
-                    Action::Unchanged => (planned.action(), planned),
-                    _ if result.pending => (planned.action(), planned),
-                    action => (action, &result),
-                };
-                let Some(mut changed) = changed(name, action, told) else {
-                    return;
-                };
-                changed.pending = result.pending;
-                if name.kind.has_secret() && action == Action::Create {
-                    keep_secret(
-                        &mut changed,
-                        result,
-                        files.objects[name].secret_file.as_deref(),
-                    );
-                }
-                changes.push(changed);
+                changes.extend(applied(name, &plan[name], result, &files));
             })
             .await;
         if result.is_ok() {
@@ -234,6 +193,7 @@ impl ApplyArgs {
             })
             .await;
         }
+
         let unchanged = plan.values().filter(|result| !is_change(result)).count();
         let is_pending = |kind| changes.iter().any(|c| c.pending && c.object.kind == kind);
         let is_undecided = is_pending(Kind::Provider) && !has_failed;
@@ -265,11 +225,69 @@ impl ApplyArgs {
         }
         if has_mints {
             note(
-                "tokens are minted in the background: --wait, or `evermint provider refresh status --problems`, shows those that fail",
+                "tokens are minted in the background: to see failures, use --wait or \
+                 `evermint provider refresh status --problems`",
             );
         }
         Ok(ExitCode::SUCCESS)
     }
+}
+
+/// Asks before a run deletes a grant, by pruning it or by switching to a strategy that has none.
+fn confirm_lost_grants(
+    plan: &conflicts::Results<'_>,
+    obsolete: &Obsolete,
+    consent: ConsentArgs,
+    client: &ClientContext,
+) -> Result<()> {
+    let grants: Vec<_> = obsolete
+        .iter()
+        .filter(|(_, has_grant)| **has_grant)
+        .map(|(name, _)| name.to_string())
+        .collect();
+    if !grants.is_empty() && !consent.yes {
+        note(&format!(
+            "--prune deletes the grant of {}",
+            grants.join(", ")
+        ));
+        confirm("Only a new login brings a grant back. Continue?")?;
+    }
+
+    for (name, result) in plan {
+        let mut strategies = result
+            .changes
+            .iter()
+            .filter(|c| c.field.starts_with("refresh.") && c.field.ends_with(".strategy"));
+        if strategies.any(|change| is_without_grant(&change.to) && !is_without_grant(&change.from))
+        {
+            consent.ask(&format!("the grant of {name}"), client)?;
+        }
+    }
+    Ok(())
+}
+
+/// Describes what the cluster did with an object, and saves its secret if it got a new one.
+fn applied(
+    name: &ObjectName,
+    planned: &v1::ResourceResult,
+    result: v1::ResourceResult,
+    files: &Files,
+) -> Option<Changed> {
+    // If a response was lost, the retry finds the change already made, so only the plan describes it.
+    let reports_plan = result.action() == Action::Unchanged || result.pending;
+    let reported = if reports_plan { planned } else { &result };
+    let action = reported.action();
+
+    let mut changed = changed(name, action, reported)?;
+    changed.pending = result.pending;
+    if name.kind.has_secret() && action == Action::Create {
+        keep_secret(
+            &mut changed,
+            result,
+            files.objects[name].secret_file.as_deref(),
+        );
+    }
+    Some(changed)
 }
 
 /// Shows the warnings of a plan, and returns them.
@@ -309,16 +327,18 @@ fn keep_secret(changed: &mut Changed, result: v1::ResourceResult, file: Option<&
     let ObjectName { kind, name, .. } = &changed.object;
     if result.action() != Action::Create {
         return note(&format!(
-            "warning: the answer for {kind} {name} was lost; if it has a secret, rotate that to get another"
+            "warning: the response for {kind} {name} was lost; if it has a secret, rotate \
+             the secret to get a new one"
         ));
     }
+
     changed.client_id = result.client_id;
     changed.client_secret = result.client_secret;
     let Some(path) = file else { return };
     match TokenFile::new(path).replace(&Secret::from(changed.client_secret.clone())) {
         Ok(()) => {
-            (changed.client_secret, changed.client_secret_file) =
-                (String::new(), Some(path.to_owned()))
+            changed.client_secret = String::new();
+            changed.client_secret_file = Some(path.to_owned());
         }
         Err(error) => note(&format!(
             "warning: cannot write {}: {error}",
@@ -334,9 +354,14 @@ fn set_of_paths(paths: &[PathBuf]) -> String {
         let is_lasting = (path.is_file() || path.is_dir())
             && path != Path::new("-")
             && !path.starts_with("/dev");
-        let dir = std::path::absolute(path).ok().filter(|_| is_lasting)?;
+        if !is_lasting {
+            return None;
+        }
+
+        let dir = std::path::absolute(path).ok()?;
         Some(dir.components().collect::<PathBuf>().display().to_string())
     };
+
     let mut paths: Vec<_> = paths
         .iter()
         .map(absolute)

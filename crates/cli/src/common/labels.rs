@@ -19,7 +19,7 @@ pub fn check_stored(stored: Option<&Labels>, wanted: &Labels) -> Result<()> {
     match stored.is_none_or(|stored| wanted.is_empty() || !stored.is_empty()) {
         true => Ok(()),
         false => Err(advised(
-            "the rest was done, but the replica does not know labels",
+            "the other changes were saved, but the replica does not support labels",
             "upgrade all replicas, then set the labels with `update`",
         )),
     }

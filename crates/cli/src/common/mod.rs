@@ -40,7 +40,7 @@ pub struct GetArgs {
 
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct ReadArgs {
-    /// Ask the leader first, so that the answer contains all earlier writes.
+    /// Check with the leader first, so that the response includes all earlier writes.
     #[arg(long)]
     pub consistent: bool,
 }

@@ -50,6 +50,7 @@ pub(crate) async fn profile(kind: &str, client: &ClientContext) -> Result<Profil
             ids.join(", ")
         )));
     };
+
     let found = profile::one(found.id.clone(), client).await?.profile;
     let parsed = evermint_profiles::read::parse(&found.unwrap_or_default().yaml);
     let profile = parsed.into_iter().find_map(|(profile, _)| profile);
@@ -68,6 +69,7 @@ pub(crate) async fn register(
     let answer = client.gateways.write(request).await?;
     labels::check_stored(answer.provider.as_ref().map(|p| &p.labels), &wanted)?;
     drop(line);
+
     warn(&answer.warnings);
     let written = v1::GetProviderResponse {
         provider: answer.provider,
@@ -81,17 +83,20 @@ pub(crate) async fn change(
     request: v1::UpdateProviderRequest,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    let (wanted, new_name) = (request.labels.clone(), request.new_name.clone());
+    let wanted = request.labels.clone();
+    let new_name = request.new_name.clone();
     let answer = client.gateways.write(request).await?;
-    // Labels that come with new material may still wait for its mint.
-    let stored = answer
-        .provider
-        .as_ref()
-        .filter(|_| answer.refreshes.is_empty());
-    labels::check_stored(stored.map(|p| &p.labels), &wanted)?;
-    if stored.is_some_and(|stored| !new_name.is_empty() && stored.name != new_name) {
-        anyhow::bail!("the replica cannot rename providers; upgrade all replicas first");
+
+    // An older replica ignores fields that it does not know, so check what it stored. This is not
+    // possible with new material, because the change may still be waiting for its mint.
+    if answer.refreshes.is_empty() {
+        let stored = answer.provider.as_ref();
+        labels::check_stored(stored.map(|p| &p.labels), &wanted)?;
+        if stored.is_some_and(|stored| !new_name.is_empty() && stored.name != new_name) {
+            anyhow::bail!("the replica cannot rename providers; upgrade all replicas first");
+        }
     }
+
     warn(&answer.warnings);
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);

@@ -13,7 +13,7 @@ use crate::refresh::mint_outcome::has_cause;
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ConsentArgs {
-    /// Do not ask at a terminal before a grant is deleted.
+    /// Do not ask for confirmation before deleting a grant.
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,
 }
@@ -42,7 +42,11 @@ impl ConsentArgs {
         key: &str,
         client: &ClientContext,
     ) -> Result<()> {
-        for provider in providers.iter().filter(|_| self.asks()) {
+        if !self.asks() {
+            return Ok(());
+        }
+
+        for provider in providers {
             let request = v1::GetRefreshStatusRequest {
                 workspace: client.workspace.clone(),
                 provider: provider.clone(),
@@ -63,15 +67,16 @@ impl ConsentArgs {
 }
 
 fn has_grant(status: &v1::RefreshStatus) -> bool {
-    !has_cause(status, FailureKind::NoLogin)
-        && (status
-            .strategy
-            .parse()
-            .is_ok_and(Strategy::has_lasting_grant)
-            || status
-                .material
-                .iter()
-                .any(|name| name.ends_with("refresh_token")))
+    let has_lasting_grant = status
+        .strategy
+        .parse()
+        .is_ok_and(Strategy::has_lasting_grant);
+    let has_refresh_token = status
+        .material
+        .iter()
+        .any(|name| name.ends_with("refresh_token"));
+
+    !has_cause(status, FailureKind::NoLogin) && (has_lasting_grant || has_refresh_token)
 }
 
 /// Whether a strategy has no grant, so that a change to it ends a stored one.

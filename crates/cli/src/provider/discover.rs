@@ -145,6 +145,7 @@ fn service_account(machine: &dyn SearchedHost, path: &Path) -> Result<Discovered
 pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discovered> {
     let mut found = Discovered::default();
     let mut looked = Vec::new();
+
     let credentials = profile.discovery.credentials.iter();
     for credential in credentials.filter_map(|name| profile.credential(name)) {
         for key in &credential.env_vars {
@@ -156,6 +157,7 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
             }
         }
     }
+
     for key in &profile.config {
         let set = key.env_vars.iter().find_map(|variable| {
             let value = machine.variable(variable.as_str())?;
@@ -166,6 +168,7 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
             found.config.insert(key.name.clone(), value);
         }
     }
+
     for file in &profile.discovery.files {
         looked.push(format!("{} ({})", file.path, file.kind));
         let Some((path, text)) = look(machine, file)? else {
@@ -184,6 +187,7 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
             _ => {}
         }
     }
+
     if found.values.is_empty() && found.refresh.is_none() {
         return Err(advised(
             format!(
@@ -231,13 +235,14 @@ fn look(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Result<Option<(Path
         let shown = evermint_files::shown(path.as_ref());
         let missing = || {
             usage(format!(
-                "{} names {shown}, which is not there",
+                "{} names {shown}, which does not exist",
                 file.env_var
             ))
         };
         let text = machine.file(path.as_ref())?.ok_or_else(missing)?;
         return Ok(Some((path.into(), text)));
     }
+
     let path = match (file.path.strip_prefix("~/"), machine.variable("HOME")) {
         (Some(rest), Some(home)) => Path::new(&home).join(rest),
         (Some(_), None) => return Ok(None),
@@ -258,6 +263,7 @@ fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
             e.column()
         )
     })?;
+
     // With an impersonated service account, gcloud nests the credentials.
     let is_impersonating = json["type"] == google_file::IMPERSONATED;
     let json = match is_impersonating {
@@ -269,10 +275,11 @@ fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
             .as_str()
             .ok_or_else(|| anyhow!("{origin} has no {name}"))
     };
+
     let kind = field("type")?;
     let Some(known) = GoogleFileType::named(kind) else {
         return Err(advised(
-            format!("{origin} holds credentials of type {kind:?}, which Evermint does not take"),
+            format!("{origin} holds credentials of type {kind:?}, which Evermint does not support"),
             "use a service account key, gcloud's user credentials or an external account",
         ));
     };
@@ -280,6 +287,7 @@ fn google(path: &Path, text: &str) -> Result<DiscoveredGrant> {
     for name in known.fields {
         field(name)?;
     }
+
     Ok(DiscoveredGrant {
         strategy,
         secret: BTreeMap::from([(material.to_owned(), text.trim().to_owned())]),
@@ -410,7 +418,7 @@ mod tests {
             (
                 &[("GOOGLE_APPLICATION_CREDENTIALS", "/no")],
                 &[],
-                "names /no, which is not there",
+                "names /no, which does not exist",
             ),
             (&[], &[(ADC, "{\"type\": hunter2")], "is not JSON (line 1"),
             (

@@ -14,8 +14,8 @@ use crate::common::wait_until_none;
 /// Options of delete commands.
 #[derive(Args, Debug)]
 pub struct ErasureArgs {
-    /// Erase the deleted secrets, which are encrypted, from the files of every replica now, and wait; at most
-    /// for this time (default 30s).
+    /// Erase the encrypted copies of the deleted secrets from every replica's disk now, and wait up to TIME (default
+    /// 30s).
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "30s")]
     wait_erased: Option<Time>,
 }

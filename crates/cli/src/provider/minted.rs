@@ -22,6 +22,7 @@ pub async fn show_minted(
 ) -> Result<ExitCode> {
     let provider = written.provider.get_or_insert_default();
     let name = provider.name.clone();
+
     let mut missed = Vec::new();
     for status in minting {
         let Some(wait) = wait else { break };
@@ -29,7 +30,8 @@ pub async fn show_minted(
         if end != MintOutcome::Minted {
             missed.push((end, newest));
         }
-        // The leader has the token, also if another gateway answers.
+
+        // A consistent read includes the new token, whichever gateway responds.
         *provider = queries::provider(&name, true, client)
             .await?
             .provider
@@ -38,37 +40,45 @@ pub async fn show_minted(
 
     let has = |outcome| missed.iter().any(|(end, _)| *end == outcome);
     let done = if has(MintOutcome::Rejected) {
-        format!("provider {name} keeps the material that works")
+        format!("provider {name} keeps its previous, working material")
     } else if has(MintOutcome::Pending) {
         format!("provider {name} is unchanged so far: the change is pending")
     } else {
         format!("provider {name} {done}")
     };
     client.out.report(&done, &written)?;
+
     let mut code = ExitCode::SUCCESS;
     for (end, status) in missed {
         code = end.code();
-        let what = format!("{name}/{}", status.credential_key);
-        let outcome = end.told(&what, wait.unwrap_or_default());
-        let cause = match (end, &status.rejected_change) {
-            (MintOutcome::Rejected, Some(change)) => &change.cause,
-            _ => &status.cause,
-        };
-        note(&format!("warning: {outcome}: {cause}"));
-        let remedy = text_or(&status.remedy, "wait for the next try");
-        if status
-            .public_material
-            .contains_key(evermint_core::identity::IDENTITY)
-        {
-            note(&format!(
-                "try: {}; the mint is retried",
-                remedy.replace("--provider NAME", &format!("--provider {name}"))
-            ));
-            continue;
-        }
-        note(&format!(
-            "try: {remedy}; `evermint explain {name}` shows the next steps, and `evermint provider update {name} --credential NAME=@FILE` replaces a secret"
-        ));
+        warn_of_missing_token(&name, end, &status, wait.unwrap_or_default());
     }
     Ok(code)
+}
+
+/// Explains why a credential of provider `name` got no new token, and what to do about it.
+fn warn_of_missing_token(name: &str, end: MintOutcome, status: &v1::RefreshStatus, wait: Time) {
+    let what = format!("{name}/{}", status.credential_key);
+    let outcome = end.told(&what, wait);
+    let cause = match (end, &status.rejected_change) {
+        (MintOutcome::Rejected, Some(change)) => &change.cause,
+        _ => &status.cause,
+    };
+    note(&format!("warning: {outcome}: {cause}"));
+
+    let remedy = text_or(&status.remedy, "wait for the next try");
+    let is_keyless = status
+        .public_material
+        .contains_key(evermint_core::identity::IDENTITY);
+    if is_keyless {
+        note(&format!(
+            "try: {}; the mint is retried",
+            remedy.replace("--provider NAME", &format!("--provider {name}"))
+        ));
+    } else {
+        note(&format!(
+            "try: {remedy}; `evermint explain {name}` shows the next steps, and `evermint \
+             provider update {name} --credential NAME=@FILE` replaces a secret"
+        ));
+    }
 }

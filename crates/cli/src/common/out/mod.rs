@@ -16,7 +16,7 @@ pub enum OutputFormat {
     Table,
     /// One JSON object, with stable field names and times in RFC 3339; secrets only with --reveal.
     Json,
-    /// The same content as YAML; one document for each answer.
+    /// The same content as YAML; one document per response.
     Yaml,
 }
 

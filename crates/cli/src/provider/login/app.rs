@@ -6,7 +6,7 @@ use evermint_minter::WebClient;
 use evermint_proto::v1;
 use url::Url;
 
-use super::args::LoginArgs;
+use super::args::{Flow, LoginArgs};
 use super::draft::{Draft, setting};
 use super::{discover, hosted};
 use crate::common::context::ClientContext;
@@ -25,10 +25,10 @@ pub struct AppArgs {
     /// A secret such as client_secret (repeatable), as for `provider create`.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
-    /// A scope that each user grants (repeatable); those of the profile if none is given.
+    /// A scope that each user grants (repeatable); by default, the profile's scopes.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
-    /// The environment variable of a user's token in sandboxes. The profile's own if not given.
+    /// The environment variable of a user's token in sandboxes. The default comes from the profile.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
     /// The page where users log in, for profiles without one.
@@ -43,8 +43,8 @@ pub struct AppArgs {
     /// The issuer's identifier. A redirect whose parameter `iss` names another one is refused (RFC 9207).
     #[arg(long, value_name = "URL")]
     issuer: Option<String>,
-    /// The issuer's rule for a refresh token that was used before: single-use, reusable or grace=30s. The
-    /// default comes from the profile.
+    /// How the issuer treats a reused refresh token: single-use, reusable or grace=30s. The default comes from the
+    /// profile.
     #[arg(long, value_parser = replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,
     /// Find the endpoints at this server, such as an MCP server, and register a client there unless
@@ -55,7 +55,7 @@ pub struct AppArgs {
     /// support it. Default: EVERMINT_CLIENT_METADATA_URL.
     #[arg(long, requires = "discover", value_name = "URL")]
     client_metadata_url: Option<String>,
-    /// With --discover: continue although the issuer's metadata does not announce PKCE, as at Microsoft Entra.
+    /// With --discover: continue even if the issuer's metadata does not announce PKCE, as at Microsoft Entra.
     #[arg(long, requires = "discover")]
     assume_pkce: bool,
 }
@@ -76,21 +76,24 @@ impl AppArgs {
             scope: self.scope,
             ..LoginArgs::default()
         };
+
         let mut draft = Draft::new(&args, None, profile, client).await?;
         let mut revoke_url = self.revoke_url;
         if let Some(issuer) = self.issuer {
             draft.set(setting::ISSUER, issuer);
         }
+
         if let Some(server) = &args.discover {
             let uri = hosted::redirect_uri(client).await?;
             draft.host(uri.ok_or_else(hosted::not_hosted)?);
             let web = WebClient::new(&discover::here()?).context("cannot set up HTTPS")?;
-            let found = discover::discover(&web, server, &args, &mut draft, false).await?;
+            let found = discover::discover(&web, server, &args, &mut draft, Flow::Redirect).await?;
             revoke_url = revoke_url.or(Some(found.issuer.revocation_endpoint));
             draft.config.remove(setting::REDIRECT_URI);
         } else if !args.scope.is_empty() {
             draft.set_scopes(&args.scope);
         }
+
         let login = draft.request("", client);
         Ok(v1::CreateConnectorRequest {
             r#type: login.r#type,

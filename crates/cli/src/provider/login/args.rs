@@ -12,7 +12,7 @@ pub const EXAMPLES: &str = "\
 Examples:
   evermint provider login graph --type microsoft-graph --config AZURE_TENANT_ID=contoso.example \\
       --config AZURE_CLIENT_ID=0oa1
-  evermint provider login graph              # again, after the grant has ended
+  evermint provider login graph              # again, after the grant has expired
   evermint provider login graph --hosted     # with the HTTPS redirect URI of the cluster
   evermint provider login graph --device     # with a code, on another device
   evermint provider login crm --type generic-oauth2 --credential-key CRM_TOKEN --config client_id=0oa2 \\
@@ -35,11 +35,10 @@ pub struct LoginArgs {
     /// A plain setting such as the client's id (repeatable), as for `provider create`.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(super) config: Vec<KeyValue>,
-    /// A secret such as the client's (repeatable), as for `provider create`.
+    /// A secret such as client_secret (repeatable), as for `provider create`.
     #[arg(long, value_name = "KEY=SOURCE")]
     pub(super) credential: Vec<KeyValue>,
-    /// The minted credential: the environment variable that sandboxes use. The profile's own if not
-    /// given.
+    /// The minted credential: the environment variable that sandboxes use. The default comes from the profile.
     #[arg(long, value_name = "KEY")]
     pub(super) credential_key: Option<String>,
     /// The issuer's token endpoint, for types such as generic-oauth2.
@@ -59,7 +58,7 @@ pub struct LoginArgs {
     /// support it. Default: EVERMINT_CLIENT_METADATA_URL.
     #[arg(long, value_name = "URL")]
     pub(super) client_metadata_url: Option<String>,
-    /// With --discover: log in although the issuer's metadata does not announce PKCE, as at Microsoft Entra.
+    /// With --discover: log in even if the issuer's metadata does not announce PKCE, as at Microsoft Entra.
     #[arg(long)]
     pub(super) assume_pkce: bool,
     /// With --discover: get tokens without a user, by oauth2-client-credentials or oauth2-jwt-bearer.
@@ -71,14 +70,14 @@ pub struct LoginArgs {
     /// The endpoint for --device (RFC 8628), for profiles without one.
     #[arg(long, value_name = "URL")]
     pub(super) device_authorization_endpoint: Option<String>,
-    /// A scope to request (repeatable); those of the last login or of the profile if none is given. At a
-    /// discovered server, it is added to those of the last login, unless --discover is given again.
+    /// A scope to request (repeatable). Default: the scopes of the last login, or of the profile. For a discovered
+    /// server, it is added to the last login's scopes unless you repeat --discover.
     #[arg(long, value_name = "SCOPE")]
     pub(super) scope: Vec<String>,
     /// Show a code to enter on another device, such as a phone.
     #[arg(long, conflicts_with_all = ["browser", "redirect_uri"])]
     pub(super) device: bool,
-    /// Log in with a redirect, although the first login used --device.
+    /// Log in with a redirect, even if the first login used --device.
     #[arg(long)]
     pub(super) browser: bool,
     /// Use the cluster's HTTPS redirect URI (login.public_url). This is the default for a service that accepts no
@@ -93,7 +92,16 @@ pub struct LoginArgs {
     #[arg(long, value_name = "URI")]
     #[allow(rustdoc::bare_urls, reason = "the text of --help")]
     pub(super) redirect_uri: Option<RedirectUri>,
-    /// Time for the login.
+    /// How long to wait for you to log in.
     #[arg(long, value_name = "TIME", default_value = "10m")]
     pub(super) timeout: Time,
+}
+
+/// How the user authorizes the login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Flow {
+    /// The issuer redirects the user's browser back to Evermint.
+    Redirect,
+    /// The user enters a code on another device (RFC 8628).
+    Device,
 }

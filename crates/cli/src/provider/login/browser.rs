@@ -80,6 +80,7 @@ impl Redirect {
         if !uri.is_local() {
             return Ok(Self::remote(uri));
         }
+
         let port = uri.url().port().unwrap_or(0);
         let host = match uri.url().host_str().unwrap_or_default() {
             "localhost" => "127.0.0.1",
@@ -88,7 +89,7 @@ impl Redirect {
         let listener = TcpListener::bind((host, port)).await.map_err(|error| {
             advised(
                 format!("cannot listen on {host}:{port} for the redirect: {error}"),
-                "end the program that has the port, or register another port and add \
+                "stop the program that uses the port, or register another port and add \
                  --redirect-uri",
             )
         })?;
@@ -122,6 +123,7 @@ impl Redirect {
         if opens_browser {
             open(page);
         }
+
         let login = Arc::new(login);
         let (found, mut redirected) = mpsc::channel(1);
         if can_paste {
@@ -139,6 +141,7 @@ impl Redirect {
             Some(listener) => drop(tokio::spawn(listen(listener, login, self.uri, found))),
             None => drop(found),
         }
+
         let grant = redirected.recv().await.ok_or_else(|| {
             usage(
                 "nothing can receive the redirect: paste the address of the last page into \
@@ -199,6 +202,7 @@ async fn answer<E: Expected>(
             return None;
         }
     }
+
     let head = String::from_utf8_lossy(&head);
     let target = head.strip_prefix("GET ")?.split(' ').next()?;
     let url = base.join(target).ok()?;
@@ -207,6 +211,7 @@ async fn answer<E: Expected>(
         Err(LoginError::Foreign) => None,
         result => Some(result),
     };
+
     let (status, text) = match &result {
         Some(Ok(_)) => ("200 OK", "You are logged in. You can close this window."),
         Some(Err(_)) => ("200 OK", "The login was refused. The terminal says why."),

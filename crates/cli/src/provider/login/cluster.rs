@@ -7,17 +7,18 @@ use evermint_core::field::FieldError;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 
+use super::args::Flow;
 use super::draft::Draft;
 use crate::common::context::ClientContext;
 use crate::provider::minted::show_minted;
 use crate::refresh::mint_outcome::WAIT;
 
-fn request(name: &str, draft: &Draft, device: bool, client: &ClientContext) -> v1::LogInRequest {
+fn request(name: &str, draft: &Draft, flow: Flow, client: &ClientContext) -> v1::LogInRequest {
     v1::LogInRequest {
         workspace: client.workspace.clone(),
         provider: name.to_owned(),
         login: Some(draft.request(name, client)),
-        device,
+        device: flow == Flow::Device,
         dry_run: false,
     }
 }
@@ -25,12 +26,12 @@ fn request(name: &str, draft: &Draft, device: bool, client: &ClientContext) -> v
 pub(super) async fn plan(
     name: &str,
     draft: &Draft,
-    device: bool,
+    flow: Flow,
     client: &ClientContext,
 ) -> Result<v1::LogInResponse> {
     let request = v1::LogInRequest {
         dry_run: true,
-        ..request(name, draft, device, client)
+        ..request(name, draft, flow, client)
     };
     client
         .gateways
@@ -43,7 +44,7 @@ pub(super) async fn plan(
 pub(super) async fn store(
     name: &str,
     draft: &Draft,
-    device: bool,
+    flow: Flow,
     client: &ClientContext,
 ) -> Result<ExitCode> {
     let v1::LogInResponse {
@@ -53,8 +54,9 @@ pub(super) async fn store(
         ..
     } = client
         .gateways
-        .write(request(name, draft, device, client))
+        .write(request(name, draft, flow, client))
         .await?;
+
     let done = if draft.known.is_some() {
         "updated"
     } else {
@@ -72,10 +74,12 @@ pub(super) async fn store(
 
 /// The problems of a request, with the options for their fields.
 fn incomplete(draft: &Draft, errors: &[FieldError]) -> anyhow::Error {
-    let (mut problems, mut options) = (Vec::new(), Vec::new());
+    let mut problems = Vec::new();
+    let mut options = Vec::new();
     for FieldError { field, problem, .. } in errors {
         let field = field.split('"').nth(1).unwrap_or(field);
         problems.push(format!("{field} {problem}"));
+
         if let Some(material) = draft
             .spec
             .material
@@ -92,6 +96,7 @@ fn incomplete(draft: &Draft, errors: &[FieldError]) -> anyhow::Error {
             options.push("--token-url URL".to_owned());
         }
     }
+
     let advice = if options.is_empty() { "" } else { ": give " };
     usage(problems.join("; ") + advice + &options.join(" "))
 }

@@ -12,7 +12,7 @@ use evermint_process::proxies;
 use evermint_process::stdio::note;
 use url::Url;
 
-use super::args::LoginArgs;
+use super::args::{Flow, LoginArgs};
 use super::browser::Redirect;
 use super::draft::{Draft, setting, words};
 use crate::refresh::mint_outcome::has_cause;
@@ -40,7 +40,7 @@ pub(super) async fn discover(
     server: &Url,
     args: &LoginArgs,
     draft: &mut Draft,
-    is_on_device: bool,
+    flow: Flow,
 ) -> Result<Discovery> {
     let old_issuer = draft.stored(setting::ISSUER);
     let found = web.discover(server, old_issuer.unwrap_or_default()).await;
@@ -50,21 +50,24 @@ pub(super) async fn discover(
             "check the URL, or give the endpoints with --authorization-endpoint and --token-url",
         )
     })?;
+
     let issuer = &found.issuer;
-    let is_same = match old_issuer {
+    let is_same_issuer = match old_issuer {
         Some(old) => old == issuer.issuer,
         None => draft.status.token_url == issuer.token_endpoint,
     };
-    if let Some(old) = old_issuer.filter(|_| !is_same) {
+    if !is_same_issuer && let Some(old) = old_issuer {
         note(&format!(
             "{server} has the issuer {:?} in place of {old:?}",
             issuer.issuer
         ));
     }
+
     let has_user = draft.spec.strategy == Strategy::OAuth2RefreshToken;
-    if has_user && !is_on_device && !found.has_pkce() {
+    if has_user && flow == Flow::Redirect && !found.has_pkce() {
         let methods = &issuer.code_challenge_methods_supported;
-        if !(methods.is_empty() && (args.assume_pkce || is_same)) {
+        let may_assume_pkce = methods.is_empty() && (args.assume_pkce || is_same_issuer);
+        if !may_assume_pkce {
             return Err(advised(
                 format!(
                     "the issuer of {server} does not announce PKCE with S256, which MCP requires"
@@ -73,36 +76,34 @@ pub(super) async fn discover(
             ));
         }
     }
-    let old_scopes = words(draft.stored(setting::SCOPES).filter(|_| is_same));
+
+    let old_scopes = if is_same_issuer {
+        words(draft.stored(setting::SCOPES))
+    } else {
+        Vec::new()
+    };
     let mut scopes = scopes(args, &found, &old_scopes);
     if has_user {
         issuer.add_offline_access(&mut scopes);
     }
     draft.set_scopes(&scopes);
+
     describe_server(draft, server, &found);
     if has_user {
-        set_pages(draft, &found, is_on_device)?;
+        set_pages(draft, &found, flow)?;
     }
 
     let client = Client {
         web,
         args,
         issuer,
-        is_same,
-        is_on_device,
+        is_same_issuer,
+        flow,
         has_new_scopes: scopes.iter().any(|scope| !old_scopes.contains(scope)),
     };
     let redirect = client.select(draft).await?;
-    if draft.given(CLIENT_SECRET).is_some() {
-        let stored = draft.status.public_material.get(CLIENT_AUTH);
-        let stored = stored.filter(|_| is_same && !draft.has_new_client).cloned();
-        draft.offer(
-            CLIENT_AUTH,
-            stored.as_deref().unwrap_or(issuer.secret_method()),
-        );
-    } else if draft.given("client_private_key").is_some() {
-        draft.offer("client_assertion_audience", &issuer.issuer);
-    }
+    client.choose_authentication(draft);
+
     Ok(Discovery {
         issuer: found.issuer,
         redirect,
@@ -136,10 +137,12 @@ fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
         false => draft.forgotten.push(setting::RESPONSE_ISS),
     }
     draft.token_url = Some(found.issuer.token_endpoint.clone());
+
     let mut material = draft.spec.material.iter();
     if material.any(|m| m.name == RESOURCE && (m.required || found.has_resource_metadata)) {
         draft.offer(RESOURCE, &found.resource);
     }
+
     let key = draft
         .profile
         .config
@@ -151,14 +154,15 @@ fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
     }
 }
 
-fn set_pages(draft: &mut Draft, found: &Discovered, is_on_device: bool) -> Result<()> {
+fn set_pages(draft: &mut Draft, found: &Discovered, flow: Flow) -> Result<()> {
     let issuer = &found.issuer;
-    if issuer.authorization_endpoint.is_empty() && !is_on_device {
+    if issuer.authorization_endpoint.is_empty() && flow == Flow::Redirect {
         return Err(advised(
             format!("the issuer {:?} has no login page", issuer.issuer),
             "add --device, or --strategy oauth2-client-credentials for a client without a user",
         ));
     }
+
     if let Ok(mut page) = Url::parse(&issuer.authorization_endpoint) {
         if let Some(resource) = draft.given(RESOURCE) {
             page.query_pairs_mut().append_pair(RESOURCE, resource);
@@ -169,6 +173,7 @@ fn set_pages(draft: &mut Draft, found: &Discovered, is_on_device: bool) -> Resul
         }
         draft.set(setting::PAGE, page);
     }
+
     let device_page = &issuer.device_authorization_endpoint;
     if !device_page.is_empty() && !draft.config.contains_key(setting::DEVICE_PAGE) {
         draft.set(setting::DEVICE_PAGE, device_page);
@@ -182,8 +187,8 @@ struct Client<'a> {
     args: &'a LoginArgs,
     issuer: &'a IssuerMetadata,
     /// Whether the stored client belongs to this issuer.
-    is_same: bool,
-    is_on_device: bool,
+    is_same_issuer: bool,
+    flow: Flow,
     has_new_scopes: bool,
 }
 
@@ -191,8 +196,18 @@ impl Client<'_> {
     async fn select(&self, draft: &mut Draft) -> Result<Option<Redirect>> {
         let old_id = draft.status.public_material.get(CLIENT_ID).cloned();
         let old_kind = draft.stored(setting::REGISTRATION).map(str::to_owned);
-        let old_kind = old_kind.as_deref().filter(|_| old_id.is_some());
-        let document = self.document(old_id.as_deref().filter(|_| old_kind == Some(DOCUMENT)))?;
+        let old_kind = if old_id.is_some() {
+            old_kind.as_deref()
+        } else {
+            None
+        };
+        let old_document = if old_kind == Some(DOCUMENT) {
+            old_id.as_deref()
+        } else {
+            None
+        };
+        let document = self.document(old_document)?;
+
         let is_given = draft.given(CLIENT_ID).is_some();
         let has_user = draft.spec.strategy == Strategy::OAuth2RefreshToken;
         if self.args.client_metadata_url.is_some() && (is_given || !has_user) {
@@ -200,21 +215,24 @@ impl Client<'_> {
                 "--client-metadata-url would have no effect: it is for a user's login without client_id",
             ));
         }
+
         if is_given {
-            draft.has_new_client = !self.is_same || draft.given(CLIENT_ID) != old_id.as_deref();
+            draft.has_new_client =
+                !self.is_same_issuer || draft.given(CLIENT_ID) != old_id.as_deref();
             if draft.has_new_client || old_kind.is_none() {
                 draft.set(setting::REGISTRATION, MANUAL);
             }
             return Ok(None);
         }
-        if old_kind == Some(MANUAL) && !self.is_same {
+
+        if old_kind == Some(MANUAL) && !self.is_same_issuer {
             return Err(advised(
                 "the stored client is registered at another issuer",
                 "register one at the new issuer, and add --config client_id=ID",
             ));
         }
         if !has_user || (old_kind == Some(MANUAL) && self.args.client_metadata_url.is_none()) {
-            draft.has_new_client = !self.is_same;
+            draft.has_new_client = !self.is_same_issuer;
             return Ok(None);
         }
         if draft.given(CLIENT_SECRET).is_some() {
@@ -222,11 +240,13 @@ impl Client<'_> {
                 "client_secret would have no effect without --config client_id=ID",
             ));
         }
+
         if old_kind == Some(DYNAMIC)
             && let Some(kept) = self.keep_dynamic(draft).await
         {
             return Ok(Some(kept));
         }
+
         if let Some(url) = document {
             if self.issuer.client_id_metadata_document_supported {
                 draft.has_new_client = old_id.as_ref() != Some(&url);
@@ -237,12 +257,31 @@ impl Client<'_> {
                 }
                 return Ok(None);
             }
-            note("the issuer takes no client ID metadata documents");
+            note("the issuer does not support client ID metadata documents");
         }
-        if self.issuer.registration_endpoint.is_empty() && self.is_same && old_id.is_some() {
+
+        if self.issuer.registration_endpoint.is_empty() && self.is_same_issuer && old_id.is_some() {
             return Ok(None);
         }
         self.register(draft, old_kind == Some(DYNAMIC)).await
+    }
+
+    /// Sets how the selected client authenticates at the token endpoint.
+    fn choose_authentication(&self, draft: &mut Draft) {
+        if draft.given(CLIENT_SECRET).is_some() {
+            let keeps_client = self.is_same_issuer && !draft.has_new_client;
+            let stored = if keeps_client {
+                draft.status.public_material.get(CLIENT_AUTH).cloned()
+            } else {
+                None
+            };
+            draft.offer(
+                CLIENT_AUTH,
+                stored.as_deref().unwrap_or(self.issuer.secret_method()),
+            );
+        } else if draft.given("client_private_key").is_some() {
+            draft.offer("client_assertion_audience", &self.issuer.issuer);
+        }
     }
 
     /// The URL of the client's metadata document.
@@ -268,9 +307,10 @@ impl Client<'_> {
         let is_anew = args.discover.is_some() || args.client_metadata_url.is_some();
         let uri = draft.stored(setting::REDIRECT_URI)?;
         let is_covered = !self.has_new_scopes && draft.setting(setting::REDIRECT_URI) == Some(uri);
-        if !self.is_same || is_anew || !is_covered || self.is_on_device {
+        if !self.is_same_issuer || is_anew || !is_covered || self.flow == Flow::Device {
             return None;
         }
+
         let redirect = match draft.is_hosted {
             true => Redirect::remote(uri.parse().ok()?),
             false => Redirect::open(uri.parse().ok()?).await.ok()?,
@@ -290,17 +330,19 @@ impl Client<'_> {
             };
             return Err(advised(
                 format!(
-                    "the issuer {:?} registers no clients by itself",
+                    "the issuer {:?} does not support dynamic client registration",
                     self.issuer.issuer
                 ),
                 format!("register one there and add --config client_id=ID{or_document}"),
             ));
         }
-        let redirect = match self.is_on_device {
-            true => None,
-            false => Some(self.open_redirect(draft, was_dynamic).await?),
+
+        let redirect = match self.flow {
+            Flow::Device => None,
+            Flow::Redirect => Some(self.open_redirect(draft, was_dynamic).await?),
         };
-        let (uri, scopes) = (redirect.as_ref().map(|r| &r.uri), draft.scopes());
+        let uri = redirect.as_ref().map(|r| &r.uri);
+        let scopes = draft.scopes();
         let registered = self.web.register_client(self.issuer, uri, &scopes).await;
         let registered = registered.map_err(|problem| {
             advised(
@@ -309,6 +351,7 @@ impl Client<'_> {
                  --redirect-uri",
             )
         })?;
+
         draft.has_new_client = true;
         draft.set(setting::REGISTRATION, DYNAMIC);
         match uri {
@@ -330,7 +373,7 @@ impl Client<'_> {
             return Ok(Redirect::remote(wanted));
         }
         match Redirect::open(wanted).await {
-            // Nobody has asked for the port of the last registration.
+            // The user did not choose the port of the last registration, so any free port will do.
             Err(_) if was_dynamic && self.args.redirect_uri.is_none() => {
                 let usual = RedirectUri::usual(rules);
                 Redirect::open(usual.ok_or_else(|| anyhow!("--redirect-uri is missing"))?).await

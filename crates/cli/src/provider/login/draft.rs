@@ -51,6 +51,7 @@ impl Draft {
         let credentials = reader.secret(&args.credential)?;
         let config = reader.plain(&args.config)?;
         reader.warn();
+
         let key = args.credential_key.as_deref();
         let refreshes = match &known {
             Some(known) => {
@@ -59,8 +60,13 @@ impl Draft {
             }
             None => Vec::new(),
         };
+
         let is_discovered = known.iter().any(|p| p.config.contains_key(setting::SERVER));
-        let stored = refreshes.first().filter(|_| is_discovered);
+        let stored = if is_discovered {
+            refreshes.first()
+        } else {
+            None
+        };
         let strategy = match (args.strategy, &args.identity_provider) {
             (Some(strategy), _) => strategy,
             (None, Some(_)) => Strategy::OAuth2JwtBearer,
@@ -68,6 +74,7 @@ impl Draft {
                 .and_then(|status| status.strategy.parse().ok())
                 .unwrap_or(Strategy::OAuth2RefreshToken),
         };
+
         let mut refreshes = refreshes.into_iter();
         let status = refreshes.find(|status| status.strategy == strategy.as_str());
         let status = status.unwrap_or_default();
@@ -75,6 +82,7 @@ impl Draft {
             Some(key) => Some(CredentialKey::new(key).map_err(|e| usage(e.to_string()))?),
             None => CredentialKey::new(status.credential_key.as_str()).ok(),
         };
+
         let spec = profile.refresh_spec(key.as_ref(), strategy).cloned();
         let spec = spec.ok_or_else(|| {
             let id = &profile.id;
@@ -88,6 +96,7 @@ impl Draft {
                 ),
             )
         })?;
+
         let mut draft = Self {
             profile,
             spec,
@@ -117,7 +126,8 @@ impl Draft {
     }
 
     fn refuse_unused_values(&self) -> Result<()> {
-        let (profile, material) = (&self.profile, &self.spec.material);
+        let profile = &self.profile;
+        let material = &self.spec.material;
         let is_material = |name: &str| material.iter().any(|m| m.is_called(name));
         let is_setting = |name: &str| {
             [setting::PAGE, setting::DEVICE_PAGE, setting::SCOPES].contains(&name)
@@ -128,6 +138,7 @@ impl Draft {
             let mut keys = profile.credentials.iter().flat_map(|c| &c.env_vars);
             name == "client_secret_next" || keys.any(|key| key.as_str() == name)
         };
+
         let settings = self.config.keys().filter(|name| !is_setting(name));
         let secrets = self.credentials.keys().filter(|name| !is_secret(name));
         if let Some(name) = settings.chain(secrets).find(|name| !is_material(name)) {
@@ -164,6 +175,7 @@ impl Draft {
             self.config
                 .extend(value.map(|value| (name.to_owned(), value)));
         }
+
         if args.strategy.is_some() {
             self.forgotten.push(setting::IDENTITY_PROVIDER);
         }
@@ -185,9 +197,11 @@ impl Draft {
 
     /// A setting as it is going to be.
     pub(super) fn setting(&self, name: &str) -> Option<&str> {
-        let stored = self
-            .stored(name)
-            .filter(|_| !self.forgotten.contains(&name));
+        let stored = if self.forgotten.contains(&name) {
+            None
+        } else {
+            self.stored(name)
+        };
         self.config.get(name).map(String::as_str).or(stored)
     }
 
@@ -211,8 +225,12 @@ impl Draft {
 
     /// Sets an item of material, unless it is given or the profile does not have it.
     pub(super) fn offer(&mut self, name: &str, value: &str) {
+        if self.given(name).is_some() {
+            return;
+        }
+
         let material = self.spec.material.iter().find(|m| m.name == name);
-        let values = match material.filter(|_| self.given(name).is_none()) {
+        let values = match material {
             Some(material) if material.secret => &mut self.credentials,
             Some(_) => &mut self.config,
             None => return,
@@ -231,6 +249,7 @@ impl Draft {
             .iter()
             .filter(|name| !self.config.contains_key(**name));
         let credentials = self.credentials.clone().into_iter();
+
         v1::CreateProviderLinkRequest {
             workspace: client.workspace.clone(),
             provider: name.to_owned(),
@@ -286,7 +305,11 @@ impl Draft {
             let mut keys = self.profile.config.iter();
             let key = keys.find(|key| key.name == wanted.setting);
             let is_given = key.is_some_and(|key| self.config.keys().any(|n| key.is_called(n)));
-            let Some(values) = found.get(&wanted.setting).filter(|_| !is_given) else {
+            if is_given {
+                continue;
+            }
+
+            let Some(values) = found.get(&wanted.setting) else {
                 continue;
             };
             let value = self.profile.connection_setting(wanted, values, settings);

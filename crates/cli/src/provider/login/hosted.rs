@@ -11,7 +11,7 @@ use evermint_proto::v1;
 use tonic::Code;
 use url::Url;
 
-use super::args::LoginArgs;
+use super::args::{Flow, LoginArgs};
 use super::browser::{Expected, Redirect};
 use super::cluster;
 use super::draft::{Draft, setting};
@@ -43,13 +43,16 @@ pub(super) async fn select(
     draft: &mut Draft,
     client: &ClientContext,
 ) -> Result<()> {
-    let chosen = draft
-        .setting(setting::REDIRECT_URI)
-        .filter(|_| !args.hosted);
+    let chosen = if args.hosted {
+        None
+    } else {
+        draft.setting(setting::REDIRECT_URI)
+    };
     let can_be_local = RedirectUri::usual(&draft.spec.login).is_some();
     if !args.hosted && chosen.is_none() && can_be_local {
         return Ok(());
     }
+
     match redirect_uri(client).await? {
         Some(uri) if chosen.is_none_or(|chosen| chosen == uri) => draft.host(uri),
         None if args.hosted => return Err(not_hosted()),
@@ -64,8 +67,9 @@ pub(super) async fn log_in(
     draft: Draft,
     client: &ClientContext,
 ) -> Result<ExitCode> {
-    cluster::plan(&args.name, &draft, false, client).await?;
-    let (workspace, name) = (&client.workspace, &args.name);
+    cluster::plan(&args.name, &draft, Flow::Redirect, client).await?;
+
+    let name = &args.name;
     let is_registered_by_hand = draft.setting(setting::SERVER).is_none();
     let redirect = Redirect::open(RETURN_TO.parse()?).await?;
     let request = v1::CreateProviderLinkRequest {
@@ -79,22 +83,29 @@ pub(super) async fn log_in(
             "register this redirect URI for the client at the issuer: {uri}"
         ));
     }
+
     let page: Url = link.url.parse().context("the cluster's link")?;
     let returned = redirect.receive(Confirmation, &page, !args.no_browser);
     let returned = tokio::time::timeout(args.timeout.get(), returned).await;
+
     let request = v1::ConfirmProviderLinkRequest {
-        workspace: workspace.clone(),
+        workspace: client.workspace.clone(),
         provider: name.clone(),
         confirmation: returned
             .map_err(|_| anyhow!("there was no login within {}", args.timeout))??,
     };
     let answer = client.gateways.write(request).await?;
+
     let written = v1::GetProviderResponse {
         provider: answer.provider,
         position: answer.position,
     };
     let done = if answer.created { "created" } else { "updated" };
-    let minting = Vec::from_iter(answer.status.filter(|_| answer.pending));
+    let minting = if answer.pending {
+        Vec::from_iter(answer.status)
+    } else {
+        Vec::new()
+    };
     show_minted(done, written, minting, Some(WAIT), client).await
 }
 

@@ -35,6 +35,7 @@ pub(super) async fn configure(
     let provider = provider.map_err(|why| anyhow!("cannot use the identity provider: {why}"))?;
     draft.offer(TOKEN_URL, &provider.token_endpoint);
     draft.offer("idp_audience", &audience.issuer);
+
     for (name, place) in [
         ("client_id", "the server's issuer"),
         (CLIENT_ID, "the identity provider"),
@@ -45,6 +46,7 @@ pub(super) async fn configure(
             )));
         }
     }
+
     let has_token = [ID_TOKEN_FILE, ID_TOKEN, REFRESH_TOKEN]
         .iter()
         .any(|name| value(draft, name).is_some());
@@ -82,6 +84,7 @@ pub(super) async fn log_in(
         let parameters = &mut request.rules.parameters;
         parameters.insert("prompt".to_owned(), "consent".to_owned());
     }
+
     let uri = Redirect::select(draft.setting(setting::REDIRECT_URI), &request.rules)?;
     let redirect = Redirect::announce(uri).await?;
     let login = BrowserLogin::start(redirect.uri.to_string(), request)?;
@@ -91,7 +94,8 @@ pub(super) async fn log_in(
         sends_iss: provider.authorization_response_iss_parameter_supported,
         endpoints: [provider.authorization_endpoint, provider.token_endpoint],
     };
-    let (login, page) = (login.at(Some(issuer)), page.map_err(usage)?);
+    let login = login.at(Some(issuer));
+    let page = page.map_err(usage)?;
     let code = redirect.receive(login, &page, opens_browser).await?;
 
     let (id_token, refresh_token) = minter.id_token(&config, &secrets, &code.material).await?;
@@ -99,7 +103,8 @@ pub(super) async fn log_in(
     match refresh_token {
         Some(token) => draft.offer(REFRESH_TOKEN, token.expose_str().unwrap_or_default()),
         None => note(
-            "warning: the identity provider gave no refresh token, so the login ends with its ID token",
+            "warning: the identity provider gave no refresh token, so you will have to log \
+             in again when its ID token expires",
         ),
     }
     Ok(())
@@ -107,10 +112,10 @@ pub(super) async fn log_in(
 
 /// An item of material that is given, or public and stored for this client.
 fn value<'d>(draft: &'d Draft, name: &str) -> Option<&'d str> {
-    let stored = draft
-        .status
-        .public_material
-        .get(name)
-        .filter(|_| !(draft.has_new_client && name == "client_id"));
+    if draft.has_new_client && name == "client_id" {
+        return draft.given(name);
+    }
+
+    let stored = draft.status.public_material.get(name);
     draft.given(name).or(stored.map(String::as_str))
 }

@@ -13,6 +13,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result, anyhow};
 pub use app::AppArgs;
+use args::Flow;
 pub use args::{EXAMPLES, LoginArgs};
 use browser::Redirect;
 use discover::{Discovery, here};
@@ -37,17 +38,16 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
     let known = Draft::provider(&args.name, client).await?;
     let profile = profile(&args, known.as_ref(), client).await?;
     let mut draft = Draft::new(&args, known, profile, client).await?;
+
     let stored = draft.setting(setting::SERVER).map(Url::parse).transpose();
     let server = args
         .discover
         .clone()
         .or(stored.context("the stored discovery_url")?);
     refuse_unused_options(&args, &draft, server.is_some())?;
-    let wants_redirect = args.browser || args.hosted || args.redirect_uri.is_some();
-    let was_on_device = draft.stored(setting::FLOW).is_some()
-        && !(wants_redirect || args.authorization_endpoint.is_some());
-    let is_on_device = args.device || was_on_device;
-    if draft.spec.strategy == Strategy::OAuth2RefreshToken && !is_on_device {
+
+    let flow = choose_flow(&args, &draft);
+    if draft.spec.strategy == Strategy::OAuth2RefreshToken && flow == Flow::Redirect {
         hosted::select(&args, &mut draft, client).await?;
     }
 
@@ -55,18 +55,20 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
     let mut discovery: Option<Discovery> = None;
     if let Some(server) = &server {
         let web = web()?;
-        discovery = Some(discover::discover(&web, server, &args, &mut draft, is_on_device).await?);
+        discovery = Some(discover::discover(&web, server, &args, &mut draft, flow).await?);
     }
     if discovery.is_none() && !args.scope.is_empty() {
         draft.set_scopes(&args.scope);
     }
+
     if draft.is_hosted {
         return hosted::log_in(&args, draft, client).await;
     }
+
     let identity_provider = draft.setting(setting::IDENTITY_PROVIDER).map(str::to_owned);
     let user = async {
         if draft.spec.strategy == Strategy::OAuth2RefreshToken {
-            return log_in(&args, &mut draft, discovery, is_on_device, client).await;
+            return log_in(&args, &mut draft, discovery, flow, client).await;
         }
         if let (Some(id), Some(Discovery { issuer, .. })) = (&identity_provider, &discovery)
             && let Some(found) =
@@ -79,7 +81,23 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
     };
     let done = tokio::time::timeout(args.timeout.get(), user).await;
     done.map_err(|_| anyhow!("there was no login within {}", args.timeout))??;
-    cluster::store(&args.name, &draft, is_on_device, client).await
+
+    cluster::store(&args.name, &draft, flow, client).await
+}
+
+/// A provider that first logged in with a device code keeps that flow, unless an option asks for a redirect.
+fn choose_flow(args: &LoginArgs, draft: &Draft) -> Flow {
+    let wants_redirect = args.browser
+        || args.hosted
+        || args.redirect_uri.is_some()
+        || args.authorization_endpoint.is_some();
+    let was_on_device = draft.stored(setting::FLOW).is_some();
+
+    if args.device || (was_on_device && !wants_redirect) {
+        Flow::Device
+    } else {
+        Flow::Redirect
+    }
 }
 
 /// The profile of the provider, or that of `--type` for a new one.
@@ -97,6 +115,7 @@ async fn profile(
             "add --type TYPE to create it with this login",
         ),
     })?;
+
     let profile = calls::profile(kind, client).await?;
     let is_type = |kind: &str| {
         let mut ids = profile.aliases.iter().chain([&profile.id]);
@@ -119,11 +138,14 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
             "{strategy} has no login: use `provider create`"
         )));
     }
+
     let has_user = strategy == OAuth2RefreshToken;
     let has_identity_provider = draft.setting(setting::IDENTITY_PROVIDER).is_some();
-    let (of_server, of_user) = ("without --discover", "with this strategy");
+    let of_server = "without --discover";
+    let of_user = "with this strategy";
     let has_device_page = args.device_authorization_endpoint.is_some();
     let has_redirect = args.browser || args.redirect_uri.is_some();
+
     let unused = [
         (
             !has_server && args.client_metadata_url.is_some(),
@@ -150,6 +172,7 @@ fn refuse_unused_options(args: &LoginArgs, draft: &Draft, has_server: bool) -> R
             of_user,
         ),
     ];
+
     match unused.into_iter().find(|(is_unused, ..)| *is_unused) {
         Some((_, option, why)) => Err(usage(format!("{option} would have no effect {why}"))),
         None => Ok(()),
@@ -161,10 +184,10 @@ async fn log_in(
     args: &LoginArgs,
     draft: &mut Draft,
     discovery: Option<Discovery>,
-    is_on_device: bool,
+    flow: Flow,
     client: &ClientContext,
 ) -> Result<()> {
-    let plan = cluster::plan(&args.name, draft, is_on_device, client).await?;
+    let plan = cluster::plan(&args.name, draft, flow, client).await?;
     let mut values = RefreshRequest {
         material: draft.spec.placed_in(&plan.token_url),
         ..Default::default()
@@ -176,11 +199,12 @@ async fn log_in(
         .login
         .rules;
     let request = LoginRequest::new(plan.scopes.clone(), rules, &plan.material);
-    let grant = if is_on_device {
-        on_device(draft, &plan, &request).await?
-    } else {
-        in_browser(args, draft, &plan, request, discovery).await?
+
+    let grant = match flow {
+        Flow::Device => on_device(draft, &plan, &request).await?,
+        Flow::Redirect => in_browser(args, draft, &plan, request, discovery).await?,
     };
+
     draft.connect(&grant.connection, &plan.config)?;
     draft.offer(
         REFRESH_TOKEN,
@@ -199,6 +223,7 @@ async fn on_device(
             "the cluster does not give the client's secret to anyone, and --device needs it here: add --credential client_secret=@FILE",
         ));
     }
+
     let minter = HttpMinter::new(&here()?)?;
     let config = &RefreshConfig {
         material: plan.material.clone(),
@@ -208,6 +233,7 @@ async fn on_device(
     let secrets = &secrets
         .filter_map(|m| Some((m.name.clone(), Secret::from(draft.given(&m.name)?))))
         .collect();
+
     let started = minter.start_device_login(config, secrets, &plan.page, request);
     let login = started.await?;
     let (page, code) = (&login.page, &login.user_code);
@@ -215,6 +241,7 @@ async fn on_device(
     if let Some(page) = &login.page_with_code {
         note(&format!("or open {page}"));
     }
+
     let on_error = |cause: &str| note(&format!("warning: {cause}; still waiting for the login"));
     let grant = minter.finish_device_login(config, secrets, login, on_error);
     grant.await.map_err(|error| match error {
@@ -240,6 +267,7 @@ async fn in_browser(
             .await?
         }
     };
+
     let issuer = ExpectedIssuer::of(&plan.config, &plan.page, &plan.token_url);
     let login = BrowserLogin::start(redirect.uri.to_string(), request)?.at(Some(issuer));
     let client_id = plan

@@ -1,0 +1,180 @@
+//! Turns a failed call into an error that tells the operator what to do.
+
+use std::sync::Arc;
+
+use evermint_core::field::FieldError;
+use evermint_process::exit::advised;
+use evermint_report::words::text_or;
+use tonic::{Code, Status};
+use tonic_types::StatusExt as _;
+
+use crate::personal;
+
+/// Metadata key of a gateway's error reason, which is stable.
+pub(super) const REASON: &str = "evermint-reason";
+
+/// The advice for a change that waits for a mint.
+pub const AFTER_THE_MINT: &str = "repeat the command when the running mint has finished; by default, that takes at most \
+     a minute";
+
+/// Converts the error of a gateway, and adds a remedy.
+pub fn explain(url: &str, status: &Status) -> anyhow::Error {
+    let reason = status.metadata().get(REASON);
+    let reason = reason.and_then(|r| r.to_str().ok()).unwrap_or_default();
+    let message = text_or(status.message(), status.code().description());
+    let problem = match field_errors(status).as_slice() {
+        [] | [_] => format!("{message} (gateway {url})"),
+        problems => {
+            let told: String = problems.iter().map(|p| format!("\n  {p}")).collect();
+            format!("{} fields are wrong (gateway {url}){told}", problems.len())
+        }
+    };
+
+    match remedy(url, status.code(), reason) {
+        Some(advice) => advised(problem, advice),
+        None => anyhow::anyhow!(problem),
+    }
+}
+
+fn remedy(url: &str, code: Code, reason: &str) -> Option<&'static str> {
+    let advice = match (code, reason) {
+        (Code::NotFound, _) => {
+            "check the name and the --workspace; `list` shows the existing names"
+        }
+        (Code::AlreadyExists, _) => "choose another name, or `update` the existing object",
+        (_, "version-mismatch") => "read it again, then repeat the change with its current version",
+        (_, "in-use") => "detach it from its sandboxes and delete its routes first",
+        (_, "refresh-managed") => {
+            "`evermint provider refresh delete` first, or reconfigure the refresh"
+        }
+        (_, "material-refused") => {
+            "correct that and run the command again; an issuer may take two minutes to \
+             recognize a new secret or role"
+        }
+        (_, "ticket-outstanding") => AFTER_THE_MINT,
+        (_, "login-failed") => "run the command again, and log in",
+        (_, "link-invalid" | "wrong-user") => "create a new link, and log in with it",
+        (_, "no-public-url") => {
+            "set login.public_url on each replica to the HTTPS address at which browsers reach the cluster"
+        }
+        (_, "no-refresh") => "`evermint provider refresh configure` adds a refresh to a credential",
+        (_, "stopped") => {
+            "`evermint provider refresh status` says what has to be corrected; reconfigure it then"
+        }
+        (_, "in-doubt") => {
+            "no action is needed; `evermint provider refresh status` shows when the mint is \
+             retried"
+        }
+        (_, "not-revocable") => {
+            "configure the refresh with --revoke-url, or leave out --revoke and revoke at the issuer yourself"
+        }
+        (_, "grant-at-stake") => {
+            "rotate without --revoke: the old token will expire; `refresh delete --revoke` revokes the whole grant"
+        }
+        (_, "outcome-unknown" | "done-elsewhere") => "check the state before you retry",
+        (Code::InvalidArgument, _) => {
+            "correct the named fields; see --help for options, \
+         and `evermint provider profile show TYPE` for the \
+         inputs of a provider type"
+        }
+        (Code::Unauthenticated, _) => {
+            "give a valid token with --admin-token-file, or a certificate with --client-cert and --client-key"
+        }
+        (Code::PermissionDenied, _) => "use a token that is allowed to do this",
+        (Code::Unavailable | Code::Unknown, _) | (Code::Internal, "") => {
+            "check the state before you retry: the connection to the gateway broke during the call"
+        }
+        (Code::Cancelled, "") if url.starts_with("http:") => {
+            "use https:// if this gateway speaks TLS; else check the state before you retry"
+        }
+        (Code::DeadlineExceeded | Code::Cancelled, _) => {
+            "check the state before you retry, or give more time with --deadline"
+        }
+        (Code::Unimplemented, _) => {
+            "use the same Evermint version as the replicas: this gateway does not support \
+             the call"
+        }
+        _ => return None,
+    };
+    Some(advice)
+}
+
+pub(super) fn connection_failure(error: tonic::transport::Error) -> Status {
+    let mut status = Status::unavailable(causes(&error));
+    status.set_source(Arc::new(error));
+    status
+}
+
+/// An `io::Error` does not list the TLS error that it wraps among its sources.
+fn is_certificate_error(error: &(dyn std::error::Error + 'static)) -> bool {
+    let wrapped = error.downcast_ref().and_then(std::io::Error::get_ref);
+    matches!(
+        wrapped.and_then(|inner| inner.downcast_ref()),
+        Some(rustls::Error::InvalidCertificate(_))
+    )
+}
+
+/// Returns the causes of a transport error in one line, without its own generic text.
+fn causes(error: &tonic::transport::Error) -> String {
+    let mut told: Vec<String> = Vec::new();
+    for cause in anyhow::Chain::new(error).skip(1) {
+        let text = cause.to_string();
+        if !told.iter().any(|t| t.contains(&text)) {
+            told.push(text);
+        }
+    }
+    told.join(": ")
+}
+
+/// Returns the error if no gateway carried out the call.
+pub(super) fn no_gateway_error(missed: &[(&str, Status)]) -> anyhow::Error {
+    let mut told = Vec::new();
+    let mut answered = false;
+    let mut untrusted = false;
+    for (url, status) in missed {
+        told.push(format!("{url}: {}", status.message()));
+        answered |= status.metadata().contains_key(REASON);
+        untrusted |= anyhow::Chain::new(status).any(is_certificate_error);
+    }
+
+    let advice = if untrusted {
+        "set --tls-ca to the gateways' CA certificate, and use a host name from the gateway's certificate"
+    } else if answered {
+        "again in a moment: the cluster may be electing a leader; `evermint cluster status` lists the replicas"
+    } else if missed.iter().all(|(url, _)| personal::is_local(url)) {
+        "start your local replica with `evermint up` or a demonstration with `evermint dev`, or name a running cluster with --gateway"
+    } else {
+        "check that the replicas are running and reachable; `evermint context list` shows the stored gateways"
+    };
+    advised(
+        format!("no gateway could serve the call ({})", told.join("; ")),
+        advice,
+    )
+}
+
+pub(super) fn field_errors(status: &Status) -> Vec<FieldError> {
+    let request = status.get_details_bad_request().into_iter();
+    let violations = request.flat_map(|request| request.field_violations);
+    violations
+        .map(|v| FieldError::new(v.field, v.description))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use evermint_process::exit;
+    use tonic::metadata::MetadataValue;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_comes_with_advice() {
+        let mut status = Status::aborted("provider was modified concurrently (current version: 4)");
+        status
+            .metadata_mut()
+            .insert(REASON, MetadataValue::from_static("version-mismatch"));
+        let error = explain("http://127.0.0.1:7443", &status);
+        assert!(error.to_string().starts_with("provider was modified"));
+        assert!(exit::advice(&error).unwrap().contains("read it again"));
+    }
+}

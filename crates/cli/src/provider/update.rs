@@ -1,0 +1,110 @@
+//! `evermint provider update` and `rename`.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use evermint_core::identity::IDENTITY;
+use evermint_process::exit::usage;
+use evermint_proto::v1;
+
+use crate::common::context::ClientContext;
+use crate::common::labels;
+use crate::common::value::{KeyValue, ValueReader, end, unique};
+use crate::provider::calls::{change, statics};
+
+#[derive(Args, Debug)]
+pub struct ProviderUpdateArgs {
+    /// Name within the workspace.
+    name: String,
+    /// Replace the stored key with a host or cluster identity. The key is kept until the identity has minted a token.
+    #[arg(long, value_parser = ["host", "cluster"], value_name = "WHOSE")]
+    identity: Option<String>,
+    /// A setting to add or replace (repeatable): KEY=VALUE, or a source as for --credential.
+    #[arg(long, value_name = "KEY=VALUE")]
+    config: Vec<KeyValue>,
+    /// A setting to delete (repeatable).
+    #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
+    delete_config: Vec<String>,
+    /// A credential to add or replace (repeatable), as for `provider create`: a new key file or client secret
+    /// replaces the one that mints.
+    #[arg(long, value_name = "KEY=SOURCE")]
+    credential: Vec<KeyValue>,
+    /// A static credential to delete (repeatable).
+    #[arg(
+        long = "remove-credential",
+        alias = "delete-credential",
+        value_name = "KEY"
+    )]
+    delete_credential: Vec<String>,
+    /// Expiry of a static credential (repeatable), as for `provider create`; `KEY=never` removes it.
+    #[arg(long, value_parser = end, value_name = "KEY=TIME", alias = "expires-at")]
+    credential_expires_at: Vec<(String, u64)>,
+    /// Serve a private key, client secret or refresh token to sandboxes unchanged.
+    #[arg(long)]
+    allow_long_lived: bool,
+    /// A label to add or replace (repeatable).
+    #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
+    label: Vec<(String, String)>,
+    /// A label to delete (repeatable).
+    #[arg(long = "remove-label", alias = "delete-label", value_name = "NAME")]
+    delete_label: Vec<String>,
+    /// Make the change only if the provider is still at this version.
+    #[arg(long, value_name = "VERSION")]
+    if_version: Option<u64>,
+}
+
+pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
+    let mut reader = ValueReader::default();
+    let values = reader.secret(&args.credential)?;
+    let mut config = reader.plain(&args.config)?;
+    if let Some(identity) = args.identity {
+        client.require_option("--identity").await?;
+        config.insert(IDENTITY.to_owned(), identity);
+    }
+    let (credentials, expires_at_ms) = statics(values, args.credential_expires_at)?;
+    reader.warn();
+
+    let request = v1::UpdateProviderRequest {
+        workspace: client.workspace.clone(),
+        name: args.name,
+        expected_version: args.if_version,
+        config,
+        delete_config: args.delete_config,
+        credentials,
+        delete_credentials: args.delete_credential,
+        expires_at_ms,
+        allow_long_lived: args.allow_long_lived,
+        skip_check: false,
+        labels: unique(args.label)?,
+        delete_labels: args.delete_label,
+        ..Default::default()
+    };
+
+    let changes = request.config.len()
+        + request.delete_config.len()
+        + request.credentials.len()
+        + request.delete_credentials.len()
+        + request.labels.len()
+        + request.delete_labels.len()
+        + request.expires_at_ms.len();
+    if changes == 0 {
+        return Err(usage("nothing to change: give --config, --credential, …"));
+    }
+
+    change(request, client).await
+}
+
+pub(super) async fn rename(
+    name: String,
+    new_name: String,
+    client: &ClientContext,
+) -> Result<ExitCode> {
+    let request = v1::UpdateProviderRequest {
+        workspace: client.workspace.clone(),
+        name,
+        new_name,
+        ..Default::default()
+    };
+    change(request, client).await
+}
