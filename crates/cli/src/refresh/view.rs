@@ -1,5 +1,6 @@
 //! Refreshes: the settings and the state of minted credentials.
 
+use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
 use evermint_report::words::{name, verdict_cell, verdict_tone};
@@ -101,7 +102,7 @@ fn settings(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell
         ("token endpoint", text_cell(&refresh.token_url)),
         ("revocation endpoint", text_cell(&refresh.revoke_url)),
         ("scopes", text_cell(&refresh.scopes.join(" "))),
-        ("replay policy", replay_policy(refresh.replay).into()),
+        ("replay policy", replay_cell(refresh)),
         ("refresh before", time(refresh.refresh_before_ms)),
         ("not before", time(refresh.not_before_ms)),
         ("max lifetime", time(refresh.max_lifetime_ms)),
@@ -125,6 +126,20 @@ fn settings(refresh: &v1::RefreshStatus, page: &Page) -> Vec<(&'static str, Cell
 
 fn time(ms: Option<u64>) -> Cell {
     ms.map_or_else(Cell::none, |ms| span(ms).into())
+}
+
+/// The replay policy, or a dash if the strategy has no refresh token to which it could apply.
+fn replay_cell(refresh: &v1::RefreshStatus) -> Cell {
+    let keeps_material = refresh
+        .strategy
+        .parse()
+        .is_ok_and(|strategy: Strategy| !strategy.consumes_material());
+
+    if keeps_material {
+        Cell::none()
+    } else {
+        replay_policy(refresh.replay).into()
+    }
 }
 
 fn replay_policy(policy: Option<v1::ReplayPolicy>) -> String {
@@ -322,6 +337,16 @@ mod tests {
         };
         let text = shown(&many(vec![minting]));
         assert!(text.contains("minting on 3"), "{text}");
+    }
+
+    #[test]
+    fn a_replay_policy_is_shown_only_where_it_applies() {
+        let refresh = v1::RefreshStatus {
+            strategy: "oauth2-client-credentials".into(),
+            ..status()
+        };
+        assert_eq!(replay_cell(&refresh).text(), "-");
+        assert_eq!(replay_cell(&status()).text(), "grace=30s");
     }
 
     #[test]
