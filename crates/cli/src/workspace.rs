@@ -24,8 +24,8 @@ impl WorkspaceCommand {
 
 impl Render for v1::ListWorkspacesResponse {
     fn render(&self, page: &mut Page) {
-        let empty =
-            "no workspace has objects; `evermint provider create --workspace NAME` begins one";
+        let empty = "no workspace has objects; `evermint provider create --workspace NAME` creates \
+             one";
         page.table(&self.workspaces, empty, |workspace, _| {
             vec![
                 ("NAME", workspace.name.as_str().into()),

@@ -165,7 +165,7 @@ async fn finish(
     let begun = scheme.cookie(&headers, &cookie_name);
     let begun = begun.and_then(|_| console.logins.remove(&state));
     let (Some(provider), Some(begun)) = (&replica.openid, begun) else {
-        let problem = "this login has ended, or another browser has begun it; sign in again";
+        let problem = "this sign-in has expired, or was started in another browser; sign in again";
         return Ok(page(&console, String::new(), Some(problem)));
     };
     let login = provider.finish(&replica.minter, &replica.api, &begun, &redirected);

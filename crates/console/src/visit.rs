@@ -56,7 +56,8 @@ impl Visit {
         let replica = site.replica()?;
         let caller = match replica.api.identify(&client).await {
             Ok(Caller::Anyone) if site.scheme == Scheme::Https => {
-                let problem = "this replica has no login, so its console answers on localhost only";
+                let problem = "this replica has authentication disabled, so its console is \
+                 available on localhost only";
                 return Err(Status::permission_denied(problem).into());
             }
             Ok(caller) => caller,

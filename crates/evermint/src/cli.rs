@@ -58,10 +58,10 @@ enum TopCommand {
     Serve(Box<serve::ServeArgs>),
     /// Run a demonstration: three replicas, a test issuer, and an agent that calls a model.
     Dev(dev::DevArgs),
-    /// Store gateway, CA, login and workspace under a name.
+    /// Save a cluster's address, CA, credentials and workspace under a name.
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Show the context in use, and the name and roles of its login.
+    /// Show the context in use, who you are authenticated as, and your roles.
     Whoami,
     /// List workspaces.
     #[command(subcommand)]
@@ -69,7 +69,7 @@ enum TopCommand {
     /// Register providers, and configure how their credentials are refreshed.
     #[command(subcommand, after_help = provider::EXAMPLES)]
     Provider(Box<provider::ProviderCommand>),
-    /// Let the users of your app connect their own accounts by a link.
+    /// Let the users of your app connect their own accounts through a link.
     #[command(subcommand, after_help = connector::EXAMPLES)]
     Connector(Box<ConnectorCommand>),
     /// Choose the model and the credential for a sandbox's model calls.
@@ -90,7 +90,7 @@ enum TopCommand {
     /// Write the objects of a workspace as YAML for `apply`, without secrets.
     #[command(after_help = apply::export::EXAMPLES)]
     Export(ListArgs),
-    /// Run beside an AI agent: its calls get live tokens that it never sees.
+    /// Run a proxy that adds live tokens to an AI agent's calls, without revealing them.
     #[command(subcommand)]
     Agent(Box<agent::AgentCommand>),
     /// Provide live tokens to git, docker, aws, kubectl, gcloud and other programs.
@@ -98,7 +98,7 @@ enum TopCommand {
     Credential(Box<helpers::CredentialCommand>),
     /// Print the configuration with which another system gets its tokens from Evermint.
     Integrate(integrate::IntegrateArgs),
-    /// Send signed events when a credential connects, fails, ends or is deleted.
+    /// Send signed events when a credential connects, fails, expires or is deleted.
     #[command(subcommand, after_help = evermint_cli::webhook::EXAMPLES)]
     Webhook(evermint_cli::webhook::WebhookCommand),
     /// Show the cluster, change its members and settings, back it up.
@@ -107,7 +107,7 @@ enum TopCommand {
     /// Show the keys that encrypt secrets, and rotate them.
     #[command(subcommand)]
     Keys(keys::KeysCommand),
-    /// Explain a credential or a connector: its state, the event that it waits for, and the next steps.
+    /// Explain the state of a credential or connector, and what happens next.
     Explain(explain::ExplainArgs),
     /// Check configuration, disk, certificates, clocks, replicas and issuers, with a remedy for each problem.
     #[command(after_help = doctor::EXAMPLES)]

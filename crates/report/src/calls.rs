@@ -61,8 +61,10 @@ pub fn totals_row(totals: &v1::CallTotals, _: &Page) -> Row {
 
 /// What the reader has to know about a list.
 pub fn notes(answer: &v1::ListCallsResponse) -> Vec<String> {
-    let deleted = answer.deleted.then(|| "this sandbox has ended".to_owned());
+    let deleted = answer
+        .deleted
+        .then(|| "this sandbox has expired or was deleted".to_owned());
     let silent = (answer.silent_replicas.iter())
-        .map(|id| format!("replica {id} did not answer; calls that only it knows are missing"));
+        .map(|id| format!("replica {id} did not answer; calls recorded only there are missing"));
     deleted.into_iter().chain(silent).collect()
 }

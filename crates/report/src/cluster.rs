@@ -40,8 +40,8 @@ pub fn warnings(status: &v1::GetClusterStatusResponse) -> Vec<Cell> {
     }
     if !status.chosen_voters.is_empty() {
         let warning = format!(
-            "an operator chose the voters: {}; no standby replaces a lost one before `evermint \
-             cluster voters auto`",
+            "an operator chose the voters: {}; no standby replaces a lost one until you run \
+             `evermint cluster voters auto`",
             list(&status.chosen_voters)
         );
         warnings.push(Cell::new(warning, Tone::Warn));

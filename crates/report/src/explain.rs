@@ -110,7 +110,7 @@ impl Explanation {
                     address.unwrap_or_default()
                 )
             }
-            None => "none: the leader gives the shard to a replica that answers".to_owned(),
+            None => "none yet: the leader will assign the shard to a reachable replica".to_owned(),
         };
         let (mints, mints_problem) = match mints {
             Ok(mints) => (mints, String::new()),
@@ -128,9 +128,11 @@ impl Explanation {
     fn waits(&self, page: &Page) -> String {
         let refresh = &self.refresh;
         match self.waits_for {
-            WaitsFor::Operator => "an operator: no mint is attempted before".to_owned(),
+            WaitsFor::Operator => {
+                "an operator: no mint is attempted until the cause is fixed".to_owned()
+            }
             WaitsFor::Quorum => "a leader with a majority of the voters".to_owned(),
-            WaitsFor::Owner => "a replica that mints it".to_owned(),
+            WaitsFor::Owner => "a healthy replica to take over minting".to_owned(),
             WaitsFor::Issuer => match &refresh.ticket {
                 Some(ticket) => format!(
                     "the issuer: replica {} has been minting for {}",
@@ -145,14 +147,14 @@ impl Explanation {
                     .as_ref()
                     .and_then(|doubt| doubt.ticket.as_ref());
                 let replica = ticket.map_or_else(String::new, |ticket| ticket.replica.to_string());
-                format!("replica {replica}, whose disk may have the answer of the issuer")
+                format!("replica {replica}, whose disk may hold the issuer's response")
             }
             WaitsFor::Ticket => {
                 let url = url::Url::parse(&refresh.token_url).ok();
                 let issuer = url.as_ref().and_then(url::Url::host_str);
                 format!(
-                    "its turn at {}. While an issuer does not answer, one mint after the other tests it: \
-                     `evermint provider refresh status` shows their errors",
+                    "its turn at {}. While an issuer is not responding, mints are tried one \
+                     at a time; `evermint provider refresh status` shows their errors",
                     issuer.unwrap_or("the issuer")
                 )
             }
@@ -167,7 +169,7 @@ impl Explanation {
         if let Some(doubt) = &refresh.doubt {
             let retry = match doubt.answer_lost {
                 true => "the old refresh token is tried again",
-                false => "the old refresh token is tried again, unless the replica returned",
+                false => "the old refresh token is tried again, unless the replica is back by then",
             };
             next.push((doubt.until_ms, retry.to_owned()));
         } else if let Some(due) = refresh.due_at_ms {
@@ -176,7 +178,7 @@ impl Explanation {
         }
         if let Some(ticket) = &refresh.ticket {
             let end = ticket.granted_at_ms + ticket.ttl_ms;
-            next.push((end, "the running mint ends at the latest".to_owned()));
+            next.push((end, "the running mint times out".to_owned()));
         }
         if let Some(end) = refresh.expires_at_ms {
             next.push((
@@ -185,7 +187,7 @@ impl Explanation {
             ));
         }
         for (name, end) in &refresh.material_expires_at_ms {
-            next.push((*end, format!("{name} expires; replace it before")));
+            next.push((*end, format!("{name} expires; replace it before then")));
         }
         next.sort();
         next
@@ -199,7 +201,7 @@ impl Explanation {
             }
             ("", WaitsFor::Owner) => "`evermint doctor` checks the replicas",
             ("", WaitsFor::LostReplica) => "start that replica again, with its disk",
-            ("", _) => "nothing; `evermint provider refresh rotate` mints at once",
+            ("", _) => "none needed; to mint now, run `evermint provider refresh rotate`",
             (remedy, _) => remedy,
         }
     }

@@ -22,7 +22,7 @@ pub fn create(path: &Path) -> Result<Kek> {
         .open(path)
         .map_err(|error| match error.kind() {
             ErrorKind::AlreadyExists => advised(
-                format!("{} is there already", path.display()),
+                format!("{} already exists", path.display()),
                 "choose another file: an overwritten key cannot be recovered",
             ),
             _ => anyhow::Error::new(error).context(format!("cannot create {}", path.display())),

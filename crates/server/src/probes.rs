@@ -94,7 +94,7 @@ impl Admin {
     pub(crate) async fn open_console(&self, address: SocketAddr, files: TlsFiles) -> Result<()> {
         let listener = TcpListener::bind(address).await.map_err(|error| {
             advised(
-                format!("cannot listen to browsers at {address}: {error}"),
+                format!("cannot listen for browsers at {address}: {error}"),
                 "another address with --console-listen, or stop what listens there",
             )
         })?;

@@ -27,7 +27,7 @@ pub(super) struct CallLogArgs {
     /// Append a JSON line for each call to this file; - for standard error.
     #[arg(long, value_name = "FILE")]
     pub(super) call_log: Option<PathBuf>,
-    /// URL at which an OpenTelemetry collector takes a log record for each call, by OTLP over HTTP:
+    /// Send a log record for each call to this OpenTelemetry collector (OTLP over HTTP), such as
     /// http://localhost:4318/v1/logs.
     #[arg(long, value_name = "URL")]
     call_log_endpoint: Option<Url>,

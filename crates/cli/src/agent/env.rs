@@ -23,7 +23,7 @@ pub(super) const HELP: &str = "\
 Prints placeholders, proxy settings and base URLs as NAME=VALUE. With \
                                --url they contain the sandbox's
 secret, which works only at an agent, \
-                               until the sandbox ends or `evermint sandbox revoke`.
+                               until the sandbox is deleted or you run `evermint sandbox revoke`.
 
 Examples:
   evermint \
@@ -46,11 +46,11 @@ pub struct AgentEnvArgs {
     /// The agent's address as the program reaches it; a sidecar at http://127.0.0.1:7480 if not given.
     #[arg(long, value_parser = origin, value_name = "URL")]
     url: Option<String>,
-    /// Leave out the secret, for a sidecar at --url. The sandbox's own token is then enough as the login.
+    /// Leave out the secret, for a sidecar at --url. The sandbox's own token is then enough to authenticate.
     #[arg(long)]
     no_secret: bool,
-    /// Where the program has the directory `public` of `evermint agent init`. Without it, this command gets the agent's CA
-    /// from --url, and writes these files to ./evermint-agent-files.
+    /// The path at which the program finds the `public` directory from `evermint agent init`. Without it, this
+    /// command gets the agent's CA from --url, and writes these files to ./evermint-agent-files.
     #[arg(long, value_name = "DIR")]
     files: Option<PathBuf>,
     /// Print commands for a shell, with quotes.
@@ -63,7 +63,7 @@ pub struct AgentInitArgs {
     /// The directory for ca.pem, which is kept if it exists, and for `public`.
     #[arg(long, default_value = "evermint-agent", value_name = "DIR")]
     state_dir: PathBuf,
-    /// Further certificate authorities in PEM that programs trust.
+    /// Additional certificate authorities in PEM that programs trust.
     #[arg(long, value_name = "FILE")]
     upstream_ca: Option<PathBuf>,
 }

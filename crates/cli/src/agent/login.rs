@@ -48,7 +48,7 @@ pub(super) async fn as_sandbox(builder: Builder, sandbox: &str, operator: &Clien
     match issuer.token().await {
         Ok(token) => builder.sandbox_token(token).sandbox_token_issuer(issuer),
         Err(error) => {
-            tracing::warn!("cannot get a token for the sandbox with your login: {error}");
+            tracing::warn!("cannot get a token for the sandbox with your credentials: {error}");
             builder
         }
     }

@@ -20,10 +20,10 @@ use crate::common::gateways::ClientArgs;
 /// Commands about the agent.
 #[derive(Debug, Subcommand)]
 pub enum AgentCommand {
-    /// Run an agent until it is stopped.
+    /// Run the Evermint agent until it is stopped.
     #[command(after_help = serve::HELP)]
     Serve(Box<serve::AgentServeArgs>),
-    /// Run a command with its own agent.
+    /// Run a command with its own Evermint agent.
     #[command(after_help = run::HELP)]
     Run(Box<run::AgentRunArgs>),
     /// Print the variables for a program that uses `agent serve`.

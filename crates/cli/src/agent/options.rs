@@ -40,8 +40,8 @@ pub(super) struct AgentArgs {
     sandbox_token_file: Option<PathBuf>,
     /// Write each new token to that file, so that a later start can use it.
     ///
-    /// The file is replaced as a whole and readable by its owner only; its directory must be writable. The
-    /// previous token stays valid until it expires, so a crash before the write loses nothing.
+    /// The file is replaced atomically and readable by its owner only; its directory must be writable. The previous
+    /// token stays valid until it expires, so a crash before the write loses nothing.
     #[arg(long, requires = "sandbox_token_file")]
     keep_sandbox_token: bool,
     /// File with an identity token that the platform renews, such as a projected service account token of
@@ -59,18 +59,18 @@ pub(super) struct AgentArgs {
     /// deletes it afterwards.
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
-    /// Treatment of proxy requests to endpoints without a credential.
+    /// What to do with proxy requests to endpoints that have no credential.
     #[arg(long, value_enum, default_value = "pass", value_name = "WHAT")]
     unbound: UnboundArg,
-    /// Of the hosts without a credential, allow only these and those of --allow-local; * stands for a label and ** for
-    /// several (repeatable).
+    /// Block all hosts except these, your providers' APIs and --allow-local (repeatable). * matches one DNS label, **
+    /// several.
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_host: Vec<String>,
-    /// Treatment of responses that contain the live token of their request.
+    /// What to do with a response that echoes the request's live token.
     #[arg(long, value_enum, default_value = "report", value_name = "WHAT")]
     echoed_tokens: EchoedTokensArg,
-    /// Allow programs to reach this host through the proxy, although it is on this machine, link-local or a
-    /// metadata service, or has a private address at a shared agent. A network such as 10.1.0.0/16 works too (repeatable).
+    /// Allow programs to reach this host through the proxy, even if it is on this machine, link-local or a metadata
+    /// service, or has a private address at a shared agent. A network such as 10.1.0.0/16 works too (repeatable).
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_local: Vec<String>,
     /// Serve live credentials at the metadata endpoints of a cloud's SDKs: google, aws or azure, and the
@@ -99,10 +99,10 @@ pub(super) struct AgentArgs {
     /// Time limit of a call, if its route has none; 0 for no limit.
     #[arg(long, default_value = "0", value_name = "TIME")]
     call_timeout: Time,
-    /// Stop using tokens after this time without contact to the cluster: they may have been revoked.
+    /// Stop using tokens after this time without contact with the cluster, because they may have been revoked.
     #[arg(long, default_value = "5m", value_name = "TIME")]
     max_staleness: Time,
-    /// URL at which an OpenTelemetry collector takes traces of calls, by OTLP over HTTP:
+    /// Send traces of calls to this OpenTelemetry collector (OTLP over HTTP), such as
     /// http://localhost:4318/v1/traces.
     #[arg(long, env = "EVERMINT_TRACE_ENDPOINT", value_name = "URL")]
     trace_endpoint: Option<String>,
@@ -120,7 +120,7 @@ pub(super) struct AgentArgs {
 enum UnboundArg {
     /// Forward them unchanged.
     Pass,
-    /// Answer with an error.
+    /// Respond with an error.
     Refuse,
 }
 
@@ -128,7 +128,7 @@ enum UnboundArg {
 enum EchoedTokensArg {
     /// Log a warning and pass them on.
     Report,
-    /// Log a warning and end them before the token.
+    /// Log a warning and cut the response off before the token.
     Block,
 }
 
@@ -278,7 +278,8 @@ pub(super) async fn finish(exports: Exports) {
     // Lost records are no error of the command.
     if timeout(EXPORT, both).await.is_err() {
         tracing::warn!(
-            "the last calls or spans are lost, because their output does not take them; check the collector"
+            "the last call records or spans could not be written and are lost; check the \
+             collector"
         );
     }
 }

@@ -22,7 +22,7 @@ Starts an agent on free ports, waits for the sandbox's bundle (--ready-timeout),
 Its environment has placeholders instead of secrets, and the proxy settings, CA certificates and
 base URLs that send its calls through the agent. The agent forwards TERM, HUP, USR1 and USR2, and
 also INT, QUIT and WINCH unless a terminal sends them to COMMAND directly. The exit status is that
-of COMMAND, 128 plus the number of the signal that ended it, or 1 if it could not be started.
+of COMMAND, 128 plus the number of the signal that killed it, or 1 if it could not be started.
 
 With --provider instead of --sandbox, COMMAND gets a sandbox of its own, which is deleted when it exits.
 COMMAND does not inherit the variables with your Evermint credentials. With --isolate, it also cannot read
@@ -49,8 +49,9 @@ pub struct AgentRunArgs {
     task: task_sandbox::TaskSandboxArgs,
     #[command(flatten)]
     isolation: isolation::IsolationArgs,
-    /// Serve the callers that show a secret from COMMAND's environment, such as a container that it starts. Without it, the
-    /// agent serves root, you and the users of COMMAND's processes. Systems other than Linux always need the secret.
+    /// Serve any caller that presents a secret from COMMAND's environment, such as a container that it starts.
+    /// Without it, the agent serves root, you and the users of COMMAND's processes. Systems other than Linux always
+    /// need the secret.
     #[arg(long)]
     require_secret: bool,
     /// How long to wait for the sandbox's bundle before COMMAND is started.
@@ -78,7 +79,8 @@ impl AgentRunArgs {
 
     async fn run_with(&self, client: &ClientArgs, signals: &mut Signals) -> Result<ExitCode> {
         let Some(task) = self.task.plan(client)? else {
-            let none = "give --provider for a sandbox that ends with the command, or --sandbox";
+            let none = "give --provider to create a temporary sandbox for the command, or \
+             --sandbox to use an existing one";
             let sandbox = self.sandbox.as_deref().ok_or_else(|| usage(none))?;
             fail_if_local_replica_is_stopped(client).await?;
             return self.run_in(sandbox, client, signals).await;
@@ -163,7 +165,8 @@ impl AgentRunArgs {
         // Programs that the command started may still be running.
         if !agent.shutdown(LEFT_BEHIND).await {
             tracing::warn!(
-                "running calls were aborted because the command has ended; `evermint agent serve` outlives commands"
+                "running calls were aborted because the command has exited; use `evermint \
+                 agent serve` for an agent that keeps running"
             );
         }
         finish(exported).await;

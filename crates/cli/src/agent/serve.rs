@@ -32,7 +32,7 @@ Examples:
   evermint agent serve --sandbox agent-1 --sandbox-token-file token --keep-sandbox-token
   evermint agent serve --all-sandboxes --listen 0.0.0.0:7480 --client-id ID --client-secret-file FILE
 
-SIGTERM or SIGINT stops it when the running calls have ended; a second one stops it at once.";
+SIGTERM or SIGINT stops it when the running calls have finished; a second signal stops it immediately.";
 
 /// A shared agent would otherwise log each change and each failover once for each sandbox.
 const SHARED_LOG_FILTER: &str = "info,evermint_client=error";
@@ -44,15 +44,15 @@ pub struct AgentServeArgs {
     /// The sandbox's id, or its name in the workspace.
     #[arg(long, env = SANDBOX, required_unless_present = "all_sandboxes", value_name = "NAME")]
     sandbox: Option<String>,
-    /// Serve each sandbox whose secret a caller shows, in the workspace of the agent's own login. The agent can then
-    /// listen on any address.
+    /// Serve all sandboxes in the workspace of the agent's client. Each caller presents its sandbox's secret, so the
+    /// agent can listen on any address.
     #[arg(long, group = "shared", conflicts_with_all = ["sandbox", "sandbox_token_file", "insecure_network"])]
     all_sandboxes: bool,
     /// Like --all-sandboxes, but only for --sandbox.
     #[arg(long, group = "shared", conflicts_with_all = ["sandbox_token_file", "insecure_network"])]
     require_secret: bool,
-    /// The agent's own login, from `evermint client create --agent`. It also needs --client-secret-file,
-    /// --identity-token-file or --client-cert.
+    /// The client id that the agent authenticates with, from `evermint client create --agent`. It also needs
+    /// --client-secret-file, --identity-token-file or --client-cert.
     #[arg(long, requires = "shared", value_name = "ID")]
     client_id: Option<String>,
     /// File with that client's secret. It is read for each call to the cluster.
@@ -76,7 +76,7 @@ pub struct AgentServeArgs {
     /// tokens.
     #[arg(long)]
     insecure_network: bool,
-    /// Time for unfinished calls when the agent is stopped.
+    /// How long running calls may continue after the agent is told to stop.
     #[arg(long, default_value = "30s", value_name = "TIME")]
     shutdown_grace: Time,
     /// Time for which a shared agent keeps accepting calls after a stop signal, while its probes fail. Give your load
@@ -211,7 +211,8 @@ async fn log_in(agent: &SharedAgent) -> Result<()> {
             ),
         }
     };
-    let advice = "create the agent's own login with `evermint client create NAME --agent --out FILE`, and give it as --client-id and --client-secret-file";
+    let advice = "create a client for the agent with `evermint client create NAME --agent \
+     --out FILE`, then pass --client-id and --client-secret-file";
     answer.map_err(|error| advised(error.to_string(), advice))?;
     let [calls, local] = agent.addresses();
     tracing::info!(%calls, %local, "agent started; `evermint agent env --url` prints the variables for programs");

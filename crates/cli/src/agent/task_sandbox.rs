@@ -19,8 +19,9 @@ const TTL_MS: u64 = 24 * 3_600_000;
 
 #[derive(clap::Args, Debug)]
 pub(super) struct TaskSandboxArgs {
-    /// Create a sandbox with this provider for COMMAND, and delete it when COMMAND ends (repeatable). --narrow,
-    /// --variable, --access, --allow and --deny apply to each provider, or to one if their value begins with NAME and a colon.
+    /// Create a sandbox with this provider for COMMAND, and delete it when COMMAND exits (repeatable). --narrow,
+    /// --variable, --access, --allow and --deny apply to each provider, or to one if their value begins with NAME and
+    /// a colon.
     #[arg(
         long,
         conflicts_with_all = ["sandbox_token_file", "identity_token_file"],
@@ -30,7 +31,7 @@ pub(super) struct TaskSandboxArgs {
     /// The user whose tokens that sandbox gets from connectors, which are attached with --provider.
     #[arg(long, value_parser = user_id, value_name = "ID")]
     user: Option<String>,
-    /// The time after which that sandbox ends in any case, also if this process is killed; 24h if not given.
+    /// Lifetime of that sandbox (default 24h). It expires even if this process is killed.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time>,
     #[command(flatten)]
@@ -104,7 +105,8 @@ impl TaskSandbox {
         if let Err(error) = self.client.gateways.read(request).await {
             let name = self.name;
             note(&format!(
-                "warning: sandbox {name} stays until its --ttl ends, or `evermint sandbox delete {name}`: {error:#}"
+                "warning: sandbox {name} was not deleted, and stays until its --ttl expires \
+                 or you run `evermint sandbox delete {name}`: {error:#}"
             ));
         }
     }

@@ -44,7 +44,7 @@ pub(super) async fn list(
     all_pages(client, request, |page| {
         for object in page.omitted {
             stdio::note(&format!(
-                "warning: {object} is left out, because the replica is of an earlier release"
+                "warning: {object} is left out, because the replica runs an earlier release"
             ));
         }
         (page.resources, page.next_page_token)

@@ -23,7 +23,7 @@ pub(super) struct Document {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "Name", extend("minLength" = 1))]
     pub(super) workspace: String,
-    /// Names the files that belong together, for --prune; by default, their absolute paths do.
+    /// Name of the set of objects that these files manage, for --prune. Default: their absolute paths.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minLength" = 1))]
     pub(super) set: String,
@@ -217,7 +217,7 @@ pub(super) struct Route {
     pub(super) headers: Map,
 }
 
-/// The identity tokens of a platform that may log in.
+/// The identity tokens of a platform that are accepted for authentication.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "identity", extend("required" = ["issuer", "audience", "claims"], "minProperties" = 1))]
@@ -228,7 +228,7 @@ pub(super) struct Identity {
     /// The required audience.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) audience: String,
-    /// Required claims; a * at the end matches any rest.
+    /// Required claims; a * at the end matches any suffix.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) claims: Map,
@@ -276,7 +276,7 @@ pub(super) struct Attachment {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "Name")]
     pub(super) name: String,
-    /// What the issuer takes away, as for `sandbox attach --narrow`.
+    /// How the issuer restricts the token, as for `sandbox attach --narrow`.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Scalar>", extend("minProperties" = 1))]
     pub(super) narrow: Map,
@@ -297,7 +297,7 @@ pub(super) struct Attachment {
     pub(super) deny: Vec<String>,
 }
 
-/// An OAuth client. Without a login, it gets a generated secret.
+/// An OAuth client. It gets a generated secret, unless you choose another way to authenticate.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(rename = "client", extend("required" = ["name"]))]
@@ -314,7 +314,7 @@ pub(super) struct Client {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Scalar>")]
     pub(super) labels: Map,
-    /// The networks from which it may log in.
+    /// The networks from which it may connect.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minItems" = 0))]
     pub(super) networks: Vec<String>,
@@ -325,7 +325,7 @@ pub(super) struct Client {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minLength" = 1))]
     pub(super) expires_at: String,
-    /// The connector of which it is the app.
+    /// Makes it the client of an app that uses this connector.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "Name")]
     pub(super) connector: String,
@@ -343,13 +343,13 @@ pub(super) struct Client {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minLength" = 1))]
     pub(super) certificate_name: String,
-    /// The login of a shared agent, in place of providers and labels.
+    /// Makes it the client of a shared agent, in place of providers and labels.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) agent: bool,
-    /// Gets its generated secret, which is printed otherwise.
+    /// The file to write its generated secret to. Without it, the secret is printed.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) secret_file: String,
-    /// What the issuer takes away, by provider.
+    /// How the issuer restricts its tokens, per provider.
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(with = "BTreeMap<String, Narrowing>", extend("minProperties" = 1))]
     pub(super) narrow: BTreeMap<String, Map>,
@@ -372,7 +372,7 @@ pub(super) struct Webhook {
     #[serde(skip_serializing_if = "is_default")]
     #[schemars(extend("minItems" = 1))]
     pub(super) events: Vec<String>,
-    /// Gets its generated secret, which is printed otherwise.
+    /// The file to write its generated secret to. Without it, the secret is printed.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) secret_file: String,
 }

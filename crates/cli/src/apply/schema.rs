@@ -85,7 +85,8 @@ fn convert(node: &YamlNode, schema: &Value, name: &str, mistakes: &mut Vec<Mista
             items.iter().map(convert).collect()
         }
         (_, Some("object")) if *schema == SCHEMA["$defs"]["secret"] => wrong(
-            "a reference, such as {file: key.txt}, {env: NAME} or {command: [pass, show, key]}; secrets do not stand in these files",
+            "a reference, such as {file: key.txt}, {env: NAME} or {command: [pass, show, \
+             key]}; secrets cannot be written directly in these files",
         ),
         (_, Some("object")) => wrong("a mapping"),
         (_, Some("array")) => wrong("a list"),

@@ -159,7 +159,7 @@ impl<'f> Sender<'f> {
             }
             if !problems.is_empty() {
                 bail!(
-                    "not everything was applied; a second run continues:\n  {}",
+                    "not everything was applied; run the command again to continue:\n  {}",
                     problems.join("\n  ")
                 );
             }

@@ -59,7 +59,8 @@ enum AuditCommand {
         /// File to write, which must not exist; standard output if not given.
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
-        /// Only records after this number, such as the last one of an earlier export.
+        /// Export only records after this record number, such as the last one of an earlier export. This is not the log
+        /// position that `audit --since` takes.
         #[arg(long, value_name = "NUMBER", default_value_t = 0)]
         after: u64,
     },
@@ -79,13 +80,13 @@ struct AuditListArgs {
     /// Only events of callers whose name starts with this text: admin-token, sandbox:ID.
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
-    /// The records after this log position, oldest first; the newest records if not given.
+    /// Show records after this log position, oldest first. By default, the newest records are shown.
     #[arg(long, value_name = "POSITION")]
     since: Option<u64>,
     /// Maximum number of records, up to 1000.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     limit: u32,
-    /// Continue with new records as they are written.
+    /// Keep printing new records as they are written.
     #[arg(long, short)]
     follow: bool,
 }
@@ -211,7 +212,8 @@ fn check_end(
 fn broken(problem: String) -> anyhow::Error {
     advised(
         format!("the audit trail is not as it was written: {problem}"),
-        "an earlier export, and the trails of the other replicas (--gateway), show what was there",
+        "to find the original records, compare with an earlier export or with another \
+         replica's trail (--gateway)",
     )
 }
 

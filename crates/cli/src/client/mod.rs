@@ -30,7 +30,7 @@ Examples:
   evermint client rotate ci --grace 1h
   evermint client create agents --provider crm --issuer https://kubernetes.default.svc \\
       --audience evermint --claim 'sub=system:serviceaccount:agents:*'
-      Pods of the namespace agents log in by their service account, without a secret.";
+      Pods of the namespace agents authenticate with their service account, without a secret.";
 
 #[derive(Debug, Subcommand)]
 pub enum ClientCommand {
@@ -42,11 +42,11 @@ pub enum ClientCommand {
     /// List clients.
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Change what a client may read, and from where; its id and its secret stay.
+    /// Change what a client may read, and from where; it keeps its id and secret.
     Update(Box<update::ClientUpdateArgs>),
     /// Create a new secret for a client; the old one stays valid for some time.
     Rotate(ClientRotateArgs),
-    /// Delete clients; they cannot read tokens any more.
+    /// Delete clients; they can no longer read tokens.
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
 }
@@ -61,12 +61,12 @@ pub struct ClientCreateArgs {
     /// The client may read every provider with all of these labels, also future ones (repeatable).
     #[arg(long, value_parser = labels::label, value_name = "NAME=VALUE")]
     label: Vec<(String, String)>,
-    /// The client of an app: it makes and confirms links of this connector, lists and deletes its connections, and reads
-    /// its users' tokens. It can do nothing else.
+    /// Create the client for an app that uses this connector. It can only create and confirm links, list and delete
+    /// connections, and read its users' tokens.
     #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow"], value_name = "NAME")]
     connector: Option<String>,
-    /// The login of `evermint agent serve --all-sandboxes`: it gets the tokens of a sandbox of this workspace, but only
-    /// together with that sandbox's secret. It can do nothing else.
+    /// Create the client for `evermint agent serve --all-sandboxes`. It can only read the tokens of sandboxes in this
+    /// workspace, and needs each sandbox's secret to do so.
     #[arg(long, conflicts_with_all = ["provider", "label", "key", "narrow", "connector", "public_key"])]
     agent: bool,
     /// The only credential of the provider that the client may read.
@@ -79,16 +79,16 @@ pub struct ClientCreateArgs {
     /// How long the client is valid; unlimited if not given.
     #[arg(long = "ttl", alias = "expires", value_name = "TIME")]
     expires: Option<Time>,
-    /// A network from which the client may log in, such as 10.0.0.0/8 (repeatable); all if not given.
+    /// A network from which the client may connect, such as 10.0.0.0/8 (repeatable); all if not given.
     #[arg(long, value_name = "CIDR")]
     allow_network: Vec<String>,
-    /// Replace a token early if its remaining lifetime is shorter when the client asks for it.
+    /// Replace a token early if it has less than this time left when the client requests it.
     #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
     min_lifetime: Option<Time>,
-    /// Log in with identity tokens of this OpenID issuer, such as a Kubernetes cluster, instead of a secret.
+    /// Authenticate with identity tokens from this OpenID issuer, such as a Kubernetes cluster, instead of a secret.
     #[arg(long, requires = "audience", requires = "claim", value_name = "URL")]
     issuer: Option<String>,
-    /// A required claim of identity tokens; a * at the end of its value matches any rest (repeatable).
+    /// A claim that identity tokens must have (repeatable). A trailing * in the value matches any suffix.
     #[arg(long, requires = "issuer", value_parser = claim, value_name = "CLAIM=VALUE")]
     claim: Vec<(String, String)>,
     /// Accept identity tokens only in requests that name this workspace or this client. Needed if another workspace accepts
@@ -98,12 +98,12 @@ pub struct ClientCreateArgs {
     /// Required audience of the client's tokens.
     #[arg(long, value_name = "AUDIENCE")]
     audience: Option<String>,
-    /// Log in with tokens that the client signs with its own key, instead of a secret: the file with the
-    /// public key in PEM (repeatable).
+    /// Authenticate with JWTs that the client signs, instead of a secret. Takes a file with its public key in PEM
+    /// (repeatable).
     #[arg(long, conflicts_with = "issuer", value_name = "FILE")]
     public_key: Vec<PathBuf>,
-    /// Log in with a TLS certificate with this name, such as uri:spiffe://example.org/ci or cn:ci, instead of
-    /// a secret.
+    /// Authenticate with a TLS certificate that has this name, such as uri:spiffe://example.org/ci or cn:ci, instead
+    /// of a secret.
     #[arg(long, conflicts_with_all = ["issuer", "public_key", "audience"], value_name = "NAME")]
     certificate_name: Option<String>,
     #[command(flatten)]

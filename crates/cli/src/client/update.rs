@@ -15,10 +15,10 @@ use crate::common::value::unique;
 pub struct ClientUpdateArgs {
     /// Name within the workspace.
     name: String,
-    /// A further provider whose tokens the client may read, or one of its credentials (repeatable).
+    /// An additional provider whose tokens the client may read, or one of its credentials (repeatable).
     #[arg(long, alias = "add-provider", value_name = "NAME[/KEY]")]
     provider: Vec<String>,
-    /// A provider or a credential that the client may not read any more (repeatable).
+    /// A provider or a credential that the client may no longer read (repeatable).
     #[arg(long, value_name = "NAME[/KEY]")]
     remove_provider: Vec<String>,
     /// A label to add or replace (repeatable). The client may read every provider with all of its labels.
@@ -27,16 +27,16 @@ pub struct ClientUpdateArgs {
     /// A label to delete (repeatable).
     #[arg(long = "remove-label", alias = "delete-label", value_name = "NAME")]
     delete_label: Vec<String>,
-    /// A further network from which the client may log in (repeatable).
+    /// An additional network from which the client may connect (repeatable).
     #[arg(long, value_name = "CIDR")]
     allow_network: Vec<String>,
-    /// A network to remove (repeatable). Without any, the client may log in from everywhere.
+    /// A network to remove (repeatable). Without any, the client may connect from anywhere.
     #[arg(long, value_name = "CIDR")]
     remove_network: Vec<String>,
-    /// Replace a token early if its remaining lifetime is shorter when the client asks for it; 0 for never.
+    /// Replace a token early if it has less than this time left when the client requests it; 0 turns this off.
     #[arg(long = "min-ttl", alias = "min-lifetime", value_name = "TIME")]
     min_lifetime: Option<Time>,
-    /// How long the client is valid from now on, or `never` for no end.
+    /// How long the client stays valid from now, or `never` to remove its expiry.
     #[arg(long = "ttl", alias = "expires", value_parser = lifetime, value_name = "TIME")]
     expires: Option<u64>,
 }

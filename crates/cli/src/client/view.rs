@@ -16,7 +16,7 @@ pub(crate) fn row(c: &v1::Client, page: &Page) -> Row {
         ("NAME", c.name.as_str().into()),
         ("WORKSPACE", c.workspace.as_str().into()),
         ("MAY READ", readable(c, ",")),
-        ("LOGS IN BY", login(c)),
+        ("AUTH METHOD", login(c)),
         ("EXPIRES", page.end(c.expires_at_ms)),
         ("CLIENT ID", c.id.as_str().into()),
     ]
@@ -110,7 +110,7 @@ impl Render for ClientView {
             ("name", Cell::from(c.name.as_str())),
             ("workspace", c.workspace.as_str().into()),
             ("may read", readable(c, ", ")),
-            ("logs in by", login(c)),
+            ("auth method", login(c)),
             ("networks", text_or(&c.networks.join(", "), "all").into()),
             ("min lifetime", min_lifetime.map(span).into()),
             ("expires", expires.into()),

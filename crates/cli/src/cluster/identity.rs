@@ -25,22 +25,23 @@ pub enum IdentityCommand {
     Get(ReadArgs),
     /// Create the issuer, or change it.
     Set(SetArgs),
-    /// Write discovery and keys as files, for a bucket or an upload. From then on, a new key waits for `activate`.
+    /// Write the discovery document and public keys to files that you host or upload. After this, new keys need
+    /// `activate`.
     Export {
-        /// The directory that gets the folder .well-known.
+        /// The directory in which to create .well-known.
         #[arg(long, value_name = "DIR")]
         out: PathBuf,
     },
-    /// Publish a new key, which signs once verifiers have it.
+    /// Publish a new signing key, and start using it once verifiers have it.
     Rotate {
-        /// The time until it signs, unless the keys are exported (default 1h).
+        /// How long to wait before signing with the new key (default 1h). Does not apply if the keys are exported.
         #[arg(long, value_name = "TIME")]
         grace: Option<Time>,
-        /// Withdraw all keys, and sign with the new one at once. Mints fail until verifiers have it.
+        /// Withdraw all keys, and sign with the new one immediately. Mints fail until verifiers have it.
         #[arg(long, conflicts_with = "grace")]
         revoke: bool,
     },
-    /// Let the published key sign now.
+    /// Start signing with the published key now.
     Activate {
         /// Activate the key even if it was never exported and is not at the issuer's URL.
         #[arg(long)]
@@ -51,19 +52,19 @@ pub enum IdentityCommand {
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
 pub struct SetArgs {
-    /// The URL below which verifiers find /.well-known: that of the replicas' API, or of a bucket.
+    /// The issuer URL, under which verifiers find /.well-known: the address of the replicas' API, or of a bucket.
     #[arg(long, value_name = "URL")]
     issuer: Option<String>,
-    /// A workspace whose providers may use it, or * for all (repeatable).
+    /// A workspace whose providers may use the cluster identity, or * for all (repeatable).
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     allow_workspace: Vec<String>,
-    /// A workspace whose providers stop minting with it (repeatable).
+    /// A workspace whose providers may no longer use the cluster identity (repeatable).
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     remove_workspace: Vec<String>,
     /// Whether verifiers read copies of the keys. `export` sets it.
     #[arg(long, value_name = "BOOL")]
     exported: Option<bool>,
-    /// Change the issuer although providers use it.
+    /// Change the issuer even if providers use it.
     #[arg(long, requires = "issuer")]
     force: bool,
 }

@@ -40,7 +40,7 @@ pub enum ClusterCommand {
     /// Show or change the settings of the cluster.
     #[command(subcommand)]
     Settings(settings::SettingsCommand),
-    /// Choose the replicas that vote, instead of the rule for voters.
+    /// Choose the voting replicas manually, or return to automatic selection.
     #[command(subcommand)]
     Voters(voters::VotersCommand),
     /// Make the cluster an OpenID issuer, for providers with `--identity cluster`.

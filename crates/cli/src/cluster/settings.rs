@@ -14,7 +14,7 @@ use crate::common::context::ClientContext;
 pub enum SettingsCommand {
     /// Show the settings of the cluster.
     Get,
-    /// Change some settings: all of the given ones, or none.
+    /// Change one or more settings atomically.
     Set(SettingsSetArgs),
 }
 

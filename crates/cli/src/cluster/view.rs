@@ -174,7 +174,7 @@ mod tests {
              replica 2 cannot make its scheduled backups: No space left on device\n\
              shards without an owner: 1; their credentials are not minted\n\
              the wall clock of replica 3 is 2 h behind the cluster clock\n\
-             an operator chose the voters: 1, 2; no standby replaces a lost one before \
+             an operator chose the voters: 1, 2; no standby replaces a lost one until you run \
              `evermint cluster voters auto`\n\
              replica 3 is a standby: it has just joined\n\
              \n\

@@ -14,7 +14,7 @@ use crate::common::prompt::confirm;
 
 #[derive(Debug, Subcommand)]
 pub enum VotersCommand {
-    /// Choose exactly these replicas as voters. A lost voter is not replaced any more.
+    /// Make exactly these replicas the voters. A lost voter is then not replaced automatically.
     Set(VotersSetArgs),
     /// Let the cluster choose the voters again.
     Auto,
@@ -73,7 +73,8 @@ fn warning(voters: usize) -> String {
         _ => String::new(),
     };
     format!(
-        "{failures}{even}; no standby replaces a lost voter before `evermint cluster voters auto`"
+        "{failures}{even}; no standby replaces a lost voter until you run `evermint cluster \
+         voters auto`"
     )
 }
 

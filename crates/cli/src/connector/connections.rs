@@ -53,8 +53,8 @@ pub struct DisconnectArgs {
     /// Leave the grant valid at the issuer.
     #[arg(long, conflicts_with = "wait")]
     no_revoke: bool,
-    /// Wait for the issuer's response, at most for this time (default 60s). The exit code is 1 if the grant was not
-    /// revoked, and 3 if the outcome is open.
+    /// Wait for the issuer's response, for up to TIME (default 60s). The exit code is 1 if the grant was not revoked,
+    /// and 3 if the outcome is not known yet.
     #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "60s")]
     wait: Option<Time>,
 }
@@ -145,7 +145,9 @@ pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> 
             "" => "the connector has no revocation endpoint",
             cause => cause,
         };
-        note(&format!("warning: the grant stays at the issuer: {cause}"));
+        note(&format!(
+            "warning: the grant stays valid at the issuer: {cause}"
+        ));
     }
     anyhow::ensure!(
         !(args.no_revoke && answer.revoking),

@@ -62,12 +62,15 @@ impl Render for ConnectorExplanation {
             None => self.connector.render(page),
         }
         if self.connector.problems.is_empty() {
-            page.line(Cell::new("no user of this connector fails", Tone::Good));
+            page.line(Cell::new(
+                "no user of this connector has a problem",
+                Tone::Good,
+            ));
         }
         if self.webhooks.as_ref().is_some_and(Vec::is_empty) {
             page.line(
-                "the workspace has no webhook, so the app learns of an ended grant only when it \
-                 reads the token",
+                "the workspace has no webhook, so the app learns of an expired or revoked \
+                 grant only when it reads the token",
             );
         }
         for finding in self.webhooks.iter().flatten().filter_map(of_webhook) {

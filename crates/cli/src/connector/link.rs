@@ -20,8 +20,8 @@ use crate::common::value::{KeyValue, ValueReader};
 pub struct LinkArgs {
     #[command(flatten)]
     of: UserArgs,
-    /// Where the browser goes after the login: one of the connector's addresses, with any query. Default: its only one.
-    /// If it has none, this becomes its first one.
+    /// Where to send the browser after the login: one of the connector's return addresses, with any query string.
+    /// Optional if the connector has exactly one. If it has none, this address is added.
     #[arg(long, value_name = "URL")]
     return_to: Option<String>,
     /// How long the link can be opened, at most 1h.
@@ -42,8 +42,8 @@ pub struct LinkArgs {
 pub struct ConfirmArgs {
     #[command(flatten)]
     of: UserArgs,
-    /// The parameter `confirmation` of the return address, or that whole address. Take it only from the user of --user:
-    /// the account of whoever has logged in is connected to this user.
+    /// The `confirmation` parameter of the return address, or that whole address. Accept it only from the person
+    /// named by --user, because the account of whoever logged in is connected to that user.
     #[arg(allow_hyphen_values = true)]
     confirmation: String,
 }
@@ -82,7 +82,8 @@ pub(super) async fn create(args: LinkArgs, client: &ClientContext) -> Result<()>
         .show_as(&LinkView { url, link }, |page| page.line(url))?;
     if !client.out.is_for_programs() {
         let next = match link.return_to.as_str() {
-            "" => "its last page shows the text for `evermint connector confirm`".to_owned(),
+            "" => "after the login, the user sees the code for `evermint connector confirm`"
+                .to_owned(),
             app => format!("the app at {app} has to confirm the login"),
         };
         let end = absolute(link.expires_at_ms);

@@ -32,7 +32,7 @@ Examples:
       --return-to https://app.example/done
   evermint connector create docs --type mcp --discover https://mcp.example/mcp
   evermint client create app --connector calendar
-      The login with which your app makes links and reads its users' tokens.
+      The credentials that your app uses to create links and read its users' tokens.
   evermint connector link calendar --user u-1042 --return-to https://app.example/done
   evermint sandbox create task-18 --user u-1042 --provider calendar
   evermint connector connections calendar --problems
@@ -54,7 +54,7 @@ pub enum ConnectorCommand {
     /// List connectors.
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Change the app's secret, scopes or addresses for all users; everything else stays.
+    /// Change the app's secret, scopes or addresses for all users. Other settings are kept.
     Update(Box<UpdateArgs>),
     /// Delete connectors.
     #[command(visible_alias = "rm")]
@@ -71,9 +71,9 @@ pub enum ConnectorCommand {
         #[command(flatten)]
         consent: ConsentArgs,
     },
-    /// Create the link with which one user logs in. It can be opened once.
+    /// Create a single-use login link for a user.
     Link(link::LinkArgs),
-    /// Complete a user's login with the confirmation that this user's browser has brought back.
+    /// Complete a user's login with the confirmation code from their browser.
     Confirm(link::ConfirmArgs),
     /// List the users of a connector, with the state of their grants.
     #[command(visible_alias = "users")]
@@ -82,14 +82,14 @@ pub enum ConnectorCommand {
     Rotate(connections::UserArgs),
     /// Delete a user's connection, and revoke it at the issuer.
     Disconnect(connections::DisconnectArgs),
-    /// Store refresh tokens that the same OAuth app got elsewhere.
+    /// Import existing refresh tokens that were issued to the same OAuth app.
     #[command(after_help = import::EXAMPLES)]
     Import(import::ImportArgs),
 }
 
 #[derive(Args, Debug)]
 pub struct CreateArgs {
-    /// Name within the workspace. Connectors and providers share their names.
+    /// Name within the workspace. It must differ from the names of all providers.
     name: String,
     #[command(flatten)]
     app: AppArgs,
@@ -103,14 +103,14 @@ struct SettingArgs {
     /// An address of your app to which a login may return (repeatable).
     #[arg(long, value_name = "URL")]
     return_to: Vec<String>,
-    /// The page of your app where a user connects. An agent whose user has no grant gets it in the refusal.
+    /// The page of your app where a user connects. It is included in the error when a user has not connected yet.
     #[arg(long, value_name = "URL")]
     connect_url: Option<String>,
     /// The name of your app on the pages that its users see. Default: the host of its address.
     #[arg(long, value_name = "TEXT")]
     app_name: Option<String>,
-    /// Refresh a connection that nobody reads after this time, so that the issuer keeps the login. 0 for the default,
-    /// which comes from the profile.
+    /// Refresh an unused connection after this time, so that the issuer does not expire its grant. 0 uses the
+    /// profile's default.
     #[arg(long, value_name = "TIME")]
     keep_alive: Option<Time>,
 }
@@ -125,7 +125,8 @@ pub struct UpdateArgs {
     /// A setting to delete (repeatable).
     #[arg(long = "remove-config", alias = "delete-config", value_name = "KEY")]
     delete_config: Vec<String>,
-    /// A secret to add or replace (repeatable), as for `provider create`. One user's grant tests it before all get it.
+    /// A secret to add or replace (repeatable), as for `provider create`. It is tested with one user's grant before
+    /// it applies to everyone.
     #[arg(long, value_name = "KEY=SOURCE")]
     credential: Vec<KeyValue>,
     /// A secret to delete (repeatable).
@@ -135,22 +136,23 @@ pub struct UpdateArgs {
         value_name = "KEY"
     )]
     delete_credential: Vec<String>,
-    /// A scope of later logins (repeatable); these replace all earlier ones. Existing grants keep their scopes.
+    /// A scope to request in future logins (repeatable), replacing the current list. Existing grants keep their
+    /// scopes.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
     #[command(flatten)]
     settings: SettingArgs,
-    /// An address to which logins may not return any more (repeatable).
+    /// An address to which logins may no longer return (repeatable).
     #[arg(long, value_name = "URL")]
     remove_return_to: Vec<String>,
-    /// Let connections mint again that a restore has stopped. A refresh token that was used after the backup ends its
-    /// grant.
+    /// Resume the connections that a restore stopped. If a refresh token was used after the backup, the issuer may
+    /// revoke its grant.
     #[arg(long)]
     resume: bool,
     /// Store a secret without testing it, and accept a login page at another host.
     #[arg(long)]
     no_check: bool,
-    /// Refuse the change if the connector has another version.
+    /// Make the change only if the connector is still at this version.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
 }

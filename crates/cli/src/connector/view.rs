@@ -109,7 +109,7 @@ impl Render for v1::Connection {
             ("connected", absolute(self.connected_at_ms).into()),
             ("last mint", page.when_any(self.last_mint_at_ms)),
             ("next mint", page.when_any(self.due_at_ms)),
-            ("login ends", page.when_any(self.login_expires_at_ms)),
+            ("grant expires", page.when_any(self.login_expires_at_ms)),
             ("generation", self.generation.into()),
             ("id", self.id.as_str().into()),
         ];

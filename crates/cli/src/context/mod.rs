@@ -21,8 +21,8 @@ use crate::common::gateways::{ClientArgs, Gateways};
 
 #[derive(clap::Subcommand, Debug)]
 pub enum ContextCommand {
-    /// Store --gateway, --tls-ca, the login and --workspace under a name. Options that are not given stay as they are.
-    /// The first context becomes the current one.
+    /// Store --gateway, --tls-ca, the paths of your credentials and --workspace under a name. Options that are not
+    /// given stay as they are. The first context becomes the current one.
     Set {
         /// Name of the context.
         name: Name,
@@ -35,7 +35,7 @@ pub enum ContextCommand {
     /// List the contexts.
     #[command(visible_alias = "ls")]
     List,
-    /// Delete a context. The files that it names stay.
+    /// Delete a context. The files that it refers to are kept.
     #[command(visible_alias = "rm")]
     Delete {
         /// Name of the context.

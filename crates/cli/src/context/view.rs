@@ -37,7 +37,7 @@ impl Render for Identity {
             ("context", self.context.clone().into()),
             ("gateway", self.settings.gateway.join(",").into()),
             ("CA", file(self.settings.tls_ca.as_ref())),
-            ("login", login(&self.settings)),
+            ("auth file", login(&self.settings)),
             ("workspace", self.settings.workspace.clone().into()),
         ];
         if let Some(caller) = &self.caller {
@@ -73,7 +73,7 @@ impl Render for Contexts {
                     ("NAME", name.as_str().into()),
                     ("GATEWAY", context.gateway.join(",").into()),
                     ("WORKSPACE", context.workspace.clone().into()),
-                    ("LOGIN", login(context)),
+                    ("AUTH FILE", login(context)),
                 ]
             },
         );

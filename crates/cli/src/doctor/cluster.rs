@@ -65,9 +65,19 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
         impaired.join("; ")
     );
 
+    let needs_repair = are_all_running && !impaired.is_empty();
+
     match (status.leader, status.tolerated_failures) {
-        (_, None) if are_all_running && !impaired.is_empty() => findings.problem("quorum", "no majority of the voters is healthy, so no token is refreshed", &repair),
-        (_, Some(0)) if voters > 1 && are_all_running && !impaired.is_empty() => findings.problem("quorum", "the loss of one more voter stops all refreshes", &repair),
+        (_, None) if needs_repair => findings.problem(
+            "quorum",
+            "no majority of the voters is healthy, so no token is refreshed",
+            &repair,
+        ),
+        (_, Some(0)) if voters > 1 && needs_repair => findings.problem(
+            "quorum",
+            "the loss of one more voter stops all refreshes",
+            &repair,
+        ),
         (_, None) => findings.problem(
             "quorum",
             format!(
@@ -79,14 +89,15 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
         (None, _) => findings.problem(
             "quorum",
             "there is no leader, so no token is refreshed",
-            &format!("an election takes some seconds; if this lasts, {recover}"),
+            &format!("an election takes a few seconds; if this continues, {recover}"),
         ),
         (_, Some(0)) if voters > 1 => findings.problem(
             "quorum",
             "the loss of one more voter stops all refreshes",
             &format!(
-                "{start}; if a replica has stopped, read its log and keep its data directory; replace a \
-                 lost replica with a new one, and remove it with `evermint cluster remove ID`"
+                "{start}; if a replica has stopped, read its log and keep its data directory; \
+                 replace a lost replica with a new one, and remove it with `evermint cluster \
+                 remove ID`"
             ),
         ),
         (_, Some(0)) => findings.warning(
@@ -105,14 +116,14 @@ fn quorum(status: &v1::GetClusterStatusResponse, findings: &mut CheckResults) {
             "replica {} ({}) is {state}",
             replica.id, replica.peer_address
         );
-        findings.warning("peers", told, "look at its log, its disk and its network");
+        findings.warning("peers", told, "check its log, its disk and its network");
     }
     if status.unowned_shards > 0 {
         let told = format!("{} shards have no owner", status.unowned_shards);
         findings.warning(
             "quorum",
             told,
-            "wait some seconds; then look at the leader's log",
+            "wait a few seconds; if this continues, check the leader's log",
         );
     }
     for replica in status

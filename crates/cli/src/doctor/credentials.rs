@@ -89,7 +89,7 @@ fn credentials(
         let (count, example) = (group.len(), describe(group[0]));
         if is_restored {
             let told =
-                format!("{count} credentials are stopped since a restore; for example, {example}");
+                format!("{count} credentials were stopped by a restore; for example, {example}");
             let remedy = format!(
                 "if nothing has refreshed them since the state was saved, `evermint provider rotate --restored{scope} \
                  --wait` uses their tokens; otherwise authorize them again"
@@ -98,7 +98,8 @@ fn credentials(
         } else if count > SINGLE_MAX {
             let told = format!("{count} credentials have the same verdict; for example, {example}");
             let remedy = format!(
-                "{}; `evermint provider refresh status --problems{scope}` has the remedy of each",
+                "{}; `evermint provider refresh status --problems{scope}` shows how to fix \
+                 each one",
                 remedy(group[0])
             );
             findings.add("credentials", level, told, &remedy);
@@ -113,7 +114,8 @@ fn credentials(
         findings.warning(
             "credentials",
             format!("{count} static credentials have expired; for example, {example}"),
-            "give them new values with `evermint provider update NAME --credential KEY=@FILE`, or delete them",
+            "give them new values with `evermint provider update NAME --credential \
+             KEY=@FILE`, or delete them",
         );
     }
 }
@@ -138,7 +140,8 @@ fn failovers(refreshes: &[v1::RefreshStatus], findings: &mut CheckResults) {
     for (replica, failures) in by_replica {
         let (refresh, attempt) = failures[0];
         let finding = format!(
-            "replica {replica} could not mint {} of its credentials, so other replicas took over; for example, {}/{}: {}",
+            "replica {replica} could not mint {} of its credentials, so other replicas took \
+             over; for example, {}/{}: {}",
             failures.len(),
             refresh.provider,
             refresh.credential_key,
@@ -197,7 +200,8 @@ async fn issuers(
             Err(error) => findings.warning(
                 "issuers",
                 format!("cannot connect to {address}, {what}, from this host: {error}"),
-                "check DNS, routes and firewalls; replicas may have other ones",
+                "check DNS, routes and firewalls; the replicas' hosts may be set up \
+                 differently from this one",
             ),
         }
     }

@@ -30,8 +30,8 @@ pub struct EnvArgs {
     /// Put `export` before each variable, for `eval` in a shell.
     #[arg(long, conflicts_with = "format")]
     export: bool,
-    /// The program that reads the output. Without it, most tokens are written so that all of them can, and a
-    /// warning names the others.
+    /// The program that reads the output. The default works for all of them with most tokens, and warns about tokens
+    /// for which it does not.
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<EnvFormat>,
 }

@@ -26,8 +26,8 @@ Examples:
   evermint credential file --provider prod --format env --out /run/aws.env --exec 'systemctl reload worker'
   evermint credential file --provider crm --out token --once
 
-The file is replaced as a whole, with mode 0600, before the old token expires. If the cluster cannot be reached,
-the file stays as it is. SIGTERM and SIGINT end the command; the file stays.";
+The file is replaced atomically, with mode 0600, before the old token expires. If the cluster cannot be reached,
+the file stays as it is. SIGTERM and SIGINT stop the command and leave the file in place.";
 
 /// Longest time that a replica waits for a change before it answers, also with HTTP/1.1.
 const WAIT_MAX: Duration = Duration::from_secs(25);
@@ -51,7 +51,7 @@ pub struct FileArgs {
     /// Content of the file.
     #[arg(long, value_enum, default_value_t, value_name = "FORMAT")]
     format: FileFormat,
-    /// Command for `sh -c` after each change. It may take a minute.
+    /// Command to run with `sh -c` after each change. It is killed after one minute.
     #[arg(long, value_name = "COMMAND")]
     exec: Option<String>,
     /// Signal to send after each change, such as HUP.
@@ -60,7 +60,7 @@ pub struct FileArgs {
     /// File with the id of the process that gets the signal.
     #[arg(long, requires = "signal", value_name = "FILE")]
     pid_file: Option<PathBuf>,
-    /// Write the file once, and end.
+    /// Write the file once and exit.
     #[arg(long)]
     once: bool,
 }
@@ -187,7 +187,7 @@ impl FileArgs {
                 Ok(status) => bail!("the command failed: {}", status?),
                 Err(_) => {
                     child.kill().await?;
-                    bail!("the command took longer than a minute and was ended");
+                    bail!("the command took longer than a minute and was killed");
                 }
             }
         }

@@ -96,7 +96,7 @@ pub enum InstallCommand {
         /// The service account to impersonate.
         #[arg(long, value_name = "EMAIL")]
         service_account: Option<String>,
-        /// The file; that of the application default credentials if not given.
+        /// The file to write. Default: the application default credentials file.
         #[arg(long, value_name = "FILE")]
         file: Option<PathBuf>,
         /// Directory for a small program that is needed if a path contains spaces; ~/.local/bin if not given.
@@ -229,7 +229,7 @@ impl Installer {
             Err(_) => String::new(),
         };
         if present == text {
-            return stdio::write(&format!("{} has it already\n", path.display()));
+            return stdio::write(&format!("{} is already configured\n", path.display()));
         }
         let verb = if self.dry_run {
             "would change"
@@ -434,7 +434,10 @@ fn check_replaceable(path: &Path) -> Result<()> {
     {
         true => Ok(()),
         false => Err(advised(
-            format!("{} has other credentials, which stay", path.display()),
+            format!(
+                "{} has other credentials, so it was not changed",
+                path.display()
+            ),
             "give another file with --file, and name it in GOOGLE_APPLICATION_CREDENTIALS",
         )),
     }
@@ -483,7 +486,8 @@ fn external_account(command: &str, audience: &str, service_account: Option<&str>
     });
     if let Some(email) = service_account {
         account["service_account_impersonation_url"] = format!(
-            "https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/{email}:generateAccessToken"
+            "https://iamcredentials.googleapis.com/v1/projects/-/serviceAccounts/\
+             {email}:generateAccessToken"
         )
         .into();
     }
@@ -550,7 +554,8 @@ fn output(words: &[&str]) -> Result<std::process::Output> {
         advised(
             format!("cannot run {}: {error}", words[0]),
             format!(
-                "install {}, or run the command of --dry-run where it is",
+                "install {}, or use --dry-run and run the printed command on a machine that \
+                 has it",
                 words[0]
             ),
         )

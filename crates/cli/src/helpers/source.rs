@@ -33,7 +33,7 @@ pub struct CredentialSource {
     #[arg(long = "user", alias = "for-user", value_parser = user_id, value_name = "ID")]
     pub(super) for_user: Option<String>,
     /// Id of the client that reads the token. Its secret is in the variable EVERMINT_CLIENT_SECRET or in
-    /// --client-secret-file. Without a client, the operator's login is used.
+    /// --client-secret-file. Without a client, your operator credentials are used.
     #[arg(long, env = "EVERMINT_CLIENT_ID", value_name = "ID")]
     pub(super) client_id: Option<String>,
     /// File with the client's secret.

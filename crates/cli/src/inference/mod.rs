@@ -79,13 +79,14 @@ pub struct InferenceSetArgs {
     /// Add a header to each call (repeatable). For a secret, end the value with {KEY}, the key of a credential of the provider.
     #[arg(long, value_name = "NAME: VALUE")]
     header: Vec<String>,
-    /// Time limit of one call, in whole seconds; the sandbox decides if not given.
+    /// Time limit of one call, in whole seconds; by default, the agent's --call-timeout applies.
     #[arg(long, value_name = "TIME")]
     timeout: Option<Time>,
-    /// Let sandboxes use the provider only for the models of its routes, also with its placeholders.
+    /// Restrict sandboxes to the models in this provider's routes, even when they call its API directly with a
+    /// placeholder.
     #[arg(long)]
     limit_models: bool,
-    /// Do not check the route by a call to its model.
+    /// Skip the test call to the route's model.
     #[arg(long, alias = "no-verify", env = "EVERMINT_NO_CHECK", value_parser = FalseyValueParser::new())]
     no_check: bool,
     /// Certificate authorities of the upstream in PEM for the check, in addition to the system's.

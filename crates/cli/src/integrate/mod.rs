@@ -57,7 +57,7 @@ const SERVICES: [(&str, &str); 6] = [
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct IntegrateArgs {
-    /// The other system.
+    /// The system to configure.
     #[arg(value_enum)]
     system: System,
     /// Name of the provider. Required for a service; for a coding agent, the provider of an MCP server.
@@ -66,7 +66,7 @@ pub struct IntegrateArgs {
     /// Key of the credential. Needed only if the provider has several.
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
-    /// Id of the client with which a service logs in: `evermint client create` prints it.
+    /// Id of the client that the service authenticates as, from `evermint client create`.
     #[arg(
         long,
         env = "EVERMINT_CLIENT_ID",
@@ -78,10 +78,10 @@ pub struct IntegrateArgs {
     /// provider's endpoints.
     #[arg(long, value_name = "URL")]
     url: Option<url::Url>,
-    /// For OpenShell: each sandbox logs in with its SPIFFE token, and nobody has a secret.
+    /// For OpenShell: authenticate each sandbox with its SPIFFE token instead of a secret.
     #[arg(long)]
     token_grant: bool,
-    /// The model that a coding agent asks for: that of a route.
+    /// The model that the coding agent requests. It should match a route.
     #[arg(long, value_name = "MODEL", conflicts_with_all = ["provider", "url"])]
     model: Option<String>,
 }
@@ -110,19 +110,19 @@ enum System {
     GeminiCli,
     /// A coding agent for any model: models and MCP servers.
     Opencode,
-    /// Trust in a provider with --identity cluster, at the issuer of its type.
+    /// Make the issuer of an existing provider trust the cluster, for --identity cluster.
     Trust,
-    /// The same at AWS, also before the provider exists.
+    /// Make AWS trust the cluster, even before the provider exists.
     Aws,
-    /// The same at Google Cloud.
+    /// Make Google Cloud trust the cluster.
     #[value(alias = "gcp")]
     Google,
-    /// The same at Microsoft Entra.
+    /// Make Microsoft Entra trust the cluster.
     #[value(alias = "entra")]
     Azure,
-    /// The same at Anthropic.
+    /// Make Anthropic trust the cluster.
     Anthropic,
-    /// The same at OpenAI.
+    /// Make OpenAI trust the cluster.
     Openai,
 }
 
@@ -175,7 +175,7 @@ impl IntegrateArgs {
             Kind::Verifier(verifier) => {
                 let provider = self
                     .provider
-                    .ok_or_else(|| usage("a trust is for one provider: give --provider NAME"))?;
+                    .ok_or_else(|| usage("trust is set up per provider: give --provider NAME"))?;
                 let key = self.credential_key.unwrap_or_default();
                 stdio::write(
                     &trust::commands(verifier, &provider, &key, &ClientContext::new(client)?)
@@ -184,7 +184,7 @@ impl IntegrateArgs {
             }
             Kind::Agent(agent) => {
                 stdio::write(&agent.serialize(&self.of_agent(agent, client).await?)?)?;
-                stdio::note(&format!("These settings belong into {}.", agent.file()));
+                stdio::note(&format!("These settings belong in {}.", agent.file()));
                 Ok(())
             }
         }

@@ -61,7 +61,8 @@ pub(super) async fn commands(
     let exists = found.is_some();
     if !exists {
         note(&format!(
-            "There is no provider {provider} yet; this is the trust for one of that name."
+            "There is no provider {provider} yet; these steps set up trust for a provider \
+             with that name."
         ));
     }
     let refreshes = found.unwrap_or_default().refreshes;
@@ -229,8 +230,20 @@ aws iam create-role --path "${{ROLE%/*}}/" --role-name "${{ROLE##*/}}" \
         let project =
             project.map_or_else(|| "\"$PROJECT\"".to_owned(), |id| quoted(id).to_string());
         let grant = self.material.get("service_account_email").map_or_else(
-            || format!("# The role that sandboxes need; this one is for Vertex AI.\ngcloud projects add-iam-policy-binding {project} --role=roles/aiplatform.user"),
-            |email| format!("gcloud iam service-accounts add-iam-policy-binding {} --role=roles/iam.workloadIdentityUser", quoted(email)),
+            || {
+                format!(
+                    "# The role that sandboxes need; this one is for Vertex AI.\n\
+                     gcloud projects add-iam-policy-binding {project} \
+                     --role=roles/aiplatform.user"
+                )
+            },
+            |email| {
+                format!(
+                    "gcloud iam service-accounts add-iam-policy-binding {} \
+                     --role=roles/iam.workloadIdentityUser",
+                    quoted(email)
+                )
+            },
         );
         format!(
             r#"{pool}
@@ -251,7 +264,7 @@ gcloud iam workload-identity-pools providers create-oidc "${{AUDIENCE##*/}}" --p
         let credential = json!({"name": self.name(), "issuer": self.identity.issuer, "subject": self.subject, "audiences": [audience]});
         let client = self.variable("CLIENT_ID", "client_id", "the id of the application");
         format!(
-            "{client}\n# It can take some minutes to count.\naz ad app federated-credential create --id \"$CLIENT_ID\" \\\n  --parameters {}\n",
+            "{client}\n# It can take a few minutes to take effect.\naz ad app federated-credential create --id \"$CLIENT_ID\" \\\n  --parameters {}\n",
             quoted(&credential.to_string())
         )
     }

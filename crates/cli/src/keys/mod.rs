@@ -32,19 +32,20 @@ pub enum KeysCommand {
     Status(ReadArgs),
     /// Create a new data key, and encrypt every secret with it in the background.
     Rotate {
-        /// Wait until all secrets are encrypted with the new key, at most for this time (default 5m).
+        /// Wait until all secrets are encrypted with the new key, for up to TIME (default 5m).
         #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
         wait: Option<Time>,
     },
     /// Create a new key for signing sandbox tokens. Tokens of the old one stay valid until they expire.
     RotateSigningKey {
-        /// Make all tokens of older keys and all secrets of sandboxes invalid at once: every sandbox then needs a new one.
+        /// Immediately invalidate all sandbox secrets, and all tokens signed with older keys. Every sandbox then needs a
+        /// new one.
         #[arg(long)]
         revoke: bool,
     },
-    /// Replace the certificate authority of the replicas during operation.
+    /// Replace the certificate authority of the replicas while the cluster runs.
     ReplaceAuthority {
-        /// Wait until the old authority is not trusted any more, at most for this time (default 5m).
+        /// Wait until the old authority is no longer trusted, for up to TIME (default 5m).
         #[arg(long, value_name = "TIME", num_args = 0..=1, require_equals = true, default_missing_value = "5m")]
         wait: Option<Time>,
     },
@@ -112,8 +113,8 @@ async fn rotate(wait: Option<Time>, client: &ClientContext) -> Result<()> {
         let late = |left| {
             advised(
                 format!("{left} secrets are still encrypted with older keys"),
-                "the rotation continues; `evermint keys status` shows its progress, and the leader's \
-                 log shows errors",
+                "the rotation continues; `evermint keys status` shows its progress, and the \
+                 leader's log shows errors",
             )
         };
         wait_until_none(bound, left, late).await?;

@@ -36,7 +36,7 @@ fn signing_key_row(key: &v1::SigningKey, _: &Page) -> Row {
     let status = match key.ends_at_ms {
         None => Cell::new("signs sandbox tokens", Tone::Good),
         Some(end) => {
-            let text = format!("its tokens end by {}", absolute(end));
+            let text = format!("its tokens expire by {}", absolute(end));
             Cell::new(text, Tone::Dim)
         }
     };

@@ -45,10 +45,10 @@ pub enum ProfileCommand {
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
-    /// Import profiles from YAML: all of them, or none.
+    /// Import profiles from YAML. If one is invalid, none is imported.
     #[command(after_help = EXAMPLES)]
     Import(TextArgs),
-    /// Check profiles in YAML, and import nothing.
+    /// Validate profiles in YAML without importing them.
     Lint(TextArgs),
     /// Replace an imported profile.
     Update(ProfileUpdateArgs),
@@ -65,7 +65,7 @@ pub enum ProfileCommand {
 
 #[derive(Args, Clone, Copy, Debug)]
 pub struct ScopeArgs {
-    /// Use the profiles of the platform, not those of one workspace.
+    /// Use the platform profiles, which all workspaces share.
     #[arg(long)]
     platform: bool,
 }
@@ -88,7 +88,7 @@ pub struct ProfileUpdateArgs {
     /// A file with one document, whose id selects the profile; - for standard input.
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Refuse the change if the profile has another version.
+    /// Make the change only if the profile is still at this version.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
     #[command(flatten)]

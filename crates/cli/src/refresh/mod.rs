@@ -64,7 +64,7 @@ pub enum RefreshCommand {
     /// The same as `provider rotate`.
     #[command(hide = true)]
     Rotate(RefreshRotateArgs),
-    /// Delete a refresh with its material; the value is served until it expires.
+    /// Stop refreshing a credential and delete its material. The current token is served until it expires.
     #[command(visible_alias = "rm")]
     Delete(RefreshDeleteArgs),
     /// Show a response of the issuer that could not be read. It may contain a new refresh token.
@@ -95,7 +95,7 @@ pub struct ConfigureArgs {
     /// The issuer's revocation endpoint (RFC 7009) for --revoke, for profiles without one.
     #[arg(long, value_name = "URL")]
     revoke_url: Option<String>,
-    /// A scope to request (repeatable); those of the profile if none is given.
+    /// A scope to request (repeatable); by default, the profile's scopes.
     #[arg(long, value_name = "SCOPE")]
     scope: Vec<String>,
     /// Material, such as client_id=… (repeatable): KEY=VALUE, or a source as for --secret-material. Known
@@ -124,9 +124,8 @@ pub struct ConfigureArgs {
     /// Expiry of the current value, if known: 2026-07-16T00:00:00Z, milliseconds, or +1h.
     #[arg(long, value_parser = moment, value_name = "TIME")]
     credential_expires_at: Option<u64>,
-    /// The issuer's rule for a refresh token that was used before: `single-use` (a second use may revoke the
-    /// grant), `reusable` (it keeps working), or `grace=30s` (it works that long). The default comes from
-    /// the profile.
+    /// How the issuer treats a reused refresh token: `single-use` (a second use may revoke the grant), `reusable` (it
+    /// keeps working), or `grace=30s` (it works that long). The default comes from the profile.
     #[arg(long, value_parser = replay_policy, value_name = "POLICY")]
     replay_policy: Option<v1::ReplayPolicy>,
     /// How long before its expiry a token is replaced; calculated from its lifetime if not given.
@@ -171,8 +170,8 @@ pub struct RefreshRotateArgs {
     credential_key: Option<String>,
     #[command(flatten)]
     selection: SelectionArgs,
-    /// Wait for the outcome, at most for this time. The exit code is 0 if a value was minted, 1 if the mint
-    /// failed, and 3 if there was no outcome in time or the mint is in doubt.
+    /// Wait for the outcome, for up to TIME. The exit code is 0 if a value was minted, 1 if the mint failed, and 3 if
+    /// there was no outcome in time or the mint is in doubt.
     #[arg(
         long,
         value_name = "TIME",
@@ -181,8 +180,8 @@ pub struct RefreshRotateArgs {
         default_missing_value = "60s"
     )]
     wait: Option<Time>,
-    /// Let the issuer revoke the current value (RFC 7009), this long after the new one is available (default
-    /// 5m), so that sandboxes can change to the new value.
+    /// Revoke the old token at the issuer (RFC 7009) this long after the new one is available (default 5m). The delay
+    /// gives sandboxes time to switch.
     #[arg(
         long,
         value_name = "AFTER",

@@ -25,7 +25,7 @@ pub struct AttachArgs {
     sandbox: String,
     /// The provider's name.
     provider: String,
-    /// Refuse the change if the sandbox has another version.
+    /// Make the change only if the sandbox is still at this version.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
     #[command(flatten)]
@@ -95,11 +95,11 @@ pub(crate) async fn set(
         return Ok(answer);
     }
     let cause = match status.cause.as_str() {
-        "" => "its mint has not ended yet",
+        "" => "its mint has not finished yet",
         cause => cause,
     };
     Err(advised(
-        format!("provider {provider} is attached, but the sandbox has no token of it: {cause}"),
+        format!("provider {provider} is attached, but the sandbox has no token for it: {cause}"),
         format!("`evermint sandbox get {sandbox}` shows when it has one"),
     ))
 }

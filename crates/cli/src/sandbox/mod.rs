@@ -45,7 +45,7 @@ pub enum SandboxCommand {
     /// List sandboxes.
     #[command(visible_alias = "ls")]
     List(ListArgs),
-    /// Delete sandboxes; they cannot read bundles any more.
+    /// Delete sandboxes; they can no longer read bundles.
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
     /// Attach a provider to a sandbox, with a token of its own if you narrow it.
@@ -62,9 +62,9 @@ pub enum SandboxCommand {
     Watch(WatchArgs),
     /// Show the newest calls that a sandbox made through agents, and its totals.
     Calls(calls::CallsArgs),
-    /// Create a token for a sandbox, which can read only its own bundle with it.
+    /// Create a token that lets a sandbox read its own bundle, and nothing else.
     Token(token::IssueArgs),
-    /// Make all existing tokens of a sandbox invalid, also identity tokens of its platform.
+    /// Revoke all existing tokens of a sandbox, including identity tokens from its platform.
     Revoke {
         /// The sandbox's name.
         sandbox: String,
@@ -81,17 +81,17 @@ pub struct SandboxCreateArgs {
     /// The user whose tokens the sandbox gets from connectors. It cannot be changed.
     #[arg(long, value_parser = user_id, value_name = "ID")]
     user: Option<String>,
-    /// End the sandbox after this time, with its narrowed tokens.
+    /// Delete the sandbox and its narrowed tokens after this time.
     #[arg(long, value_name = "TIME")]
     ttl: Option<Time>,
     /// Let the sandbox reach only these hosts through an agent, besides the APIs of its providers (repeatable). A * stands
     /// for one label and ** for several, and `none` allows no host. The list cannot be changed.
     #[arg(long, value_delimiter = ',', value_name = "HOST[:PORT]")]
     allow_host: Vec<String>,
-    /// Let the sandbox log in with identity tokens of this OpenID issuer, such as a Kubernetes cluster.
+    /// Let the sandbox authenticate with identity tokens from this OpenID issuer, such as a Kubernetes cluster.
     #[arg(long, requires = "audience", requires = "claim", value_name = "URL")]
     issuer: Option<String>,
-    /// A required claim of identity tokens; a * at the end of its value matches any rest (repeatable).
+    /// A claim that identity tokens must have (repeatable). A trailing * in the value matches any suffix.
     #[arg(long, requires = "issuer", value_parser = claim, value_name = "CLAIM=VALUE")]
     claim: Vec<(String, String)>,
     /// Accept identity tokens only in requests that name this workspace. Needed if another workspace accepts
@@ -109,7 +109,7 @@ pub struct DetachArgs {
     sandbox: String,
     /// The provider's name.
     provider: String,
-    /// Refuse the change if the sandbox has another version.
+    /// Make the change only if the sandbox is still at this version.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
 }
@@ -124,8 +124,8 @@ pub struct BundleArgs {
     /// Wait until the gateway has this generation, or the log position of a write.
     #[arg(long, value_name = "GENERATION")]
     min_generation: Option<u64>,
-    /// Report tokens whose remaining lifetime is shorter. Evermint may mint those early that are past half of
-    /// their lifetime; the answer does not wait for it.
+    /// Warn about tokens with less than this time left. Evermint may refresh them early if they are past half of
+    /// their lifetime, but the command does not wait for that.
     #[arg(long, value_name = "TIME")]
     min_ttl: Option<Time>,
     #[command(flatten)]

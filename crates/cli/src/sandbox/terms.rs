@@ -21,17 +21,18 @@ pub(crate) struct AttachmentArgs {
     /// provider's profile says which keys there are, such as repositories, permissions, policy and scope.
     #[arg(long, value_name = "KEY=VALUE")]
     narrow: Vec<Scoped<KeyValue>>,
-    /// Give a variable of the provider another name in the sandbox, to attach two providers of one type (repeatable).
+    /// Rename one of the provider's variables in the sandbox, so that you can attach two providers of the same type
+    /// (repeatable).
     #[arg(long, value_name = "NAME=NEW_NAME")]
     variable: Vec<Scoped<Renaming>>,
     /// The methods that the agent allows with the provider's tokens: read-only is GET, HEAD and OPTIONS; read-code
     /// adds fetches of git and Git LFS, and GraphQL queries; read-write adds POST, PUT, PATCH and WebSocket.
     #[arg(long, value_parser = LevelParser, value_name = "LEVEL")]
     access: Vec<Scoped<AccessLevel>>,
-    /// Allow these requests, and no others but those of --access; * in PATH is any text (repeatable).
+    /// Allow only these requests, plus those that --access allows (repeatable). A * in PATH matches any text.
     #[arg(long, alias = "rule", value_name = "'METHOD PATH'")]
     allow: Vec<Scoped<RequestPattern>>,
-    /// Refuse these requests in any case (repeatable).
+    /// Refuse these requests, even if another rule allows them (repeatable).
     #[arg(long, value_name = "'METHOD PATH'")]
     deny: Vec<Scoped<RequestPattern>>,
 }

@@ -13,7 +13,7 @@ pub(crate) fn row(s: &v1::Sandbox, page: &Page) -> Row {
         ("WORKSPACE", s.workspace.as_str().into()),
         ("PROVIDERS", text_cell(&s.providers.join(","))),
         ("CREATED", page.when(s.created_at_ms).into()),
-        ("ENDS", page.end(s.expires_at_ms)),
+        ("EXPIRES", page.end(s.expires_at_ms)),
         ("ID", s.id.as_str().into()),
     ]
 }
@@ -35,9 +35,9 @@ impl Render for v1::Sandbox {
             fields.push(("allowed hosts", self.allowed_hosts.join(", ").into()));
         }
         let identity = self.identity.as_ref().map(identity);
-        fields.extend(identity.map(|login| ("logs in by", login.into())));
+        fields.extend(identity.map(|login| ("auth method", login.into())));
         let end = self.expires_at_ms.map(absolute);
-        fields.extend(end.map(|end| ("ends", end.into())));
+        fields.extend(end.map(|end| ("expires", end.into())));
         for attachment in &self.attachments {
             fields.extend(terms(attachment));
         }

@@ -23,21 +23,21 @@ Examples:
 
 #[derive(Debug, Subcommand)]
 pub enum WebhookCommand {
-    /// Send the events of this workspace to a URL. Shows the secret of their signatures, once.
+    /// Send this workspace's events to a URL. The signing secret is shown once.
     Create {
         /// Name within the workspace.
         name: String,
         /// Where events are posted.
         #[arg(long)]
         url: String,
-        /// A type of events; all if not given. Repeat for more.
+        /// An event type to send (repeatable). Default: all.
         #[arg(long = "event", value_name = "TYPE")]
         events: Vec<String>,
     },
     /// List the webhooks of the workspace, with their waiting events and failures.
     #[command(visible_alias = "ls")]
     List,
-    /// Change a webhook, enable it, and try its waiting events at once.
+    /// Change a webhook, enable it, and retry its queued events immediately.
     Update(WebhookUpdateArgs),
     /// Delete webhooks with their waiting events.
     #[command(visible_alias = "rm")]
@@ -51,13 +51,13 @@ pub struct WebhookUpdateArgs {
     /// Where events are posted.
     #[arg(long)]
     url: Option<String>,
-    /// A type of events, in place of the present ones. Repeat for more.
+    /// An event type to send (repeatable), replacing the current list.
     #[arg(long = "event", value_name = "TYPE")]
     events: Vec<String>,
     /// Create a new secret, and show it once.
     #[arg(long)]
     rotate_secret: bool,
-    /// How long the old secret signs as well; 0s if it leaked.
+    /// How long events are also signed with the old secret; use 0s if it leaked.
     #[arg(
         long,
         value_name = "TIME",

@@ -76,7 +76,8 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     ];
     let mut logins = logins.into_iter().flatten();
     let (login, None) = (logins.next(), logins.next()) else {
-        let problem = "a client has one login: give a public key, a certificate or identity tokens";
+        let problem = "a client authenticates in only one way: give a public key, a \
+         certificate or identity tokens";
         return Err(Status::invalid_argument(problem).into());
     };
     let request = v1::CreateClientRequest {

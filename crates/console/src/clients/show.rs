@@ -86,7 +86,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             page.buttons.push(Button::main("New client", new));
         }
         page.tables.push(Table {
-            columns: &["Client", "Login", "Created", "Expires"],
+            columns: &["Client", "Authentication", "Created", "Expires"],
             empty: "No clients. A client reads tokens over HTTP, without a sandbox.",
             ..table
         });
@@ -121,7 +121,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let dates = visit.calendar();
     page.field("client id", client.id.as_str());
     page.field("workspace", client.workspace.as_str());
-    page.field("logs in with", login);
+    page.field("authentication", login);
     if client.agent {
         page.field("shared agent", "reads sandboxes, with their secrets");
     }
@@ -134,7 +134,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     }
     page.field("networks", client.networks.join(", "));
     if client.min_lifetime_ms > 0 {
-        page.field("tokens last at least", span(client.min_lifetime_ms));
+        page.field("minimum token lifetime", span(client.min_lifetime_ms));
     }
     page.field("created", dates.when(client.created_at_ms));
     page.field("expires", dates.end(client.expires_at_ms).text());

@@ -26,7 +26,7 @@ pub(super) async fn ask_link(visit: Visit) -> Result<Form, Status> {
         form.fields.push(
             field
                 .hint(format!(
-                    "{}. Empty keeps that of the user's connection.",
+                    "{}. Leave empty to keep the user's current value.",
                     open.description
                 ))
                 .rare(!open.required),

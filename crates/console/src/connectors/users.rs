@@ -65,7 +65,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     sheet.field("connected", dates.when(connection.connected_at_ms));
     sheet.field("last mint", when(connection.last_mint_at_ms));
     sheet.field("next mint if idle", when(connection.due_at_ms));
-    sheet.field("login ends", when(connection.login_expires_at_ms));
+    sheet.field("grant expires", when(connection.login_expires_at_ms));
     sheet.field("generation", connection.generation.to_string());
     for (name, value) in &connection.config {
         sheet.field(name, value.as_str());
@@ -123,7 +123,10 @@ pub(super) async fn delete(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         (true, _) => format!("Deleted the connection of {user}. Its revocation is running."),
         (false, "") => format!("Deleted the connection of {user}."),
         (false, cause) => {
-            format!("Deleted the connection of {user}. The grant stays at the issuer: {cause}.")
+            format!(
+                "Deleted the connection of {user}. The grant stays valid at the issuer: \
+             {cause}."
+            )
         }
     };
     Ok(Done::Page(show::page(&visit, connector), note))

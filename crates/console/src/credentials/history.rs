@@ -67,7 +67,7 @@ pub(super) async fn show(visit: Visit) -> Result<Response, Refusal> {
             explain(&visit, refresh, &times, &mut page).await?;
         }
         None => {
-            let kind = "static: the settings of its provider change its value";
+            let kind = "static: to change its value, edit the provider's settings";
             page.fields.push(("kind", kind.to_owned()));
             if let Some(end) = credential.value.as_ref().and_then(|value| value.expires_at) {
                 page.next

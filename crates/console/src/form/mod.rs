@@ -93,7 +93,8 @@ async fn show(action: Arc<Action>, visit: Visit) -> Result<Response, Refusal> {
     if let Some(draft) = visit.site.forms.drafts.remove(visit.param("draft")) {
         form.fill(&draft);
         form.basis = draft.get("basis").cloned().unwrap_or_default();
-        form.problem = "your login had ended, so nothing was changed; send the form again".into();
+        form.problem =
+            "your session had expired, so nothing was changed; send the form again".into();
     }
     Ok(html(&form))
 }

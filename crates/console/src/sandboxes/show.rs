@@ -80,7 +80,7 @@ pub(super) async fn list(visit: Visit) -> Result<Response, Refusal> {
             page.buttons.push(Button::main("New sandbox", new));
         }
         page.tables.push(Table {
-            columns: &["Sandbox", "User", "Created", "Ends"],
+            columns: &["Sandbox", "User", "Created", "Expires"],
             empty: "No sandboxes.",
             ..table
         });
@@ -108,9 +108,9 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     page.field("user", sandbox.user.as_str());
     page.field("allowed hosts", sandbox.allowed_hosts.join(", "));
     page.field("created", dates.when(sandbox.created_at_ms));
-    page.field("ends", dates.end(sandbox.expires_at_ms).text());
+    page.field("expires", dates.end(sandbox.expires_at_ms).text());
     let login = sandbox.identity.as_ref().map(identity::text);
-    page.field("logs in with", login.unwrap_or_default());
+    page.field("authentication", login.unwrap_or_default());
     let state = visit.view.state();
     let rows = sandbox.providers.iter().map(|provider| {
         let terms = sandbox.attachments.iter().find(|a| a.provider == *provider);

@@ -25,8 +25,8 @@ use serde::Serialize;
 pub enum ConnectorCommand {
     #[command(flatten)]
     Running(evermint_cli::connector::ConnectorCommand),
-    /// Write the grants of all users from a backup, in the format of `import`. It needs the key-encryption key, and no
-    /// cluster.
+    /// Export all users' grants from a backup, in the format of `import`. Needs the key-encryption key, but no
+    /// running cluster.
     Export(ExportArgs),
 }
 
@@ -34,7 +34,7 @@ pub enum ConnectorCommand {
 pub struct ExportArgs {
     /// The connector's name.
     connector: String,
-    /// A file of `evermint cluster backup`.
+    /// A backup file from `evermint cluster backup`.
     #[arg(long, value_name = "FILE")]
     backup: PathBuf,
     /// File with the key-encryption key of the cluster.
@@ -100,7 +100,8 @@ async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
         .with_context(|| format!("cannot write {out}"))?;
     if !done.in_doubt.is_empty() {
         note(&format!(
-            "warning: a mint was open for these users, so their refresh tokens may be used up: {}",
+            "warning: a mint was in progress for these users, so their refresh tokens may \
+             be used up: {}",
             done.in_doubt.join(", ")
         ));
     }
@@ -179,6 +180,10 @@ fn line(
             .map(|account| account.name.to_string())
             .filter(|name| !name.is_empty()),
         config: connection.user_settings(),
-        ..Line::of_material(material.expose_str().context("a token is no text")?)
+        ..Line::of_material(
+            material
+                .expose_str()
+                .context("a token is not valid UTF-8")?,
+        )
     })
 }

@@ -75,6 +75,6 @@ mod tests {
         KeygenArgs { out: out.clone() }.run().unwrap();
         Kek::from_file(&out, FileAccess::OwnerOnly).unwrap();
         let error = KeygenArgs { out }.run().unwrap_err().to_string();
-        assert!(error.contains("there already"), "{error}");
+        assert!(error.contains("already exists"), "{error}");
     }
 }

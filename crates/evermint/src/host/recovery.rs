@@ -121,7 +121,8 @@ pub(crate) async fn recover(args: RecoverArgs, out: OutputFormat) -> Result<()> 
     }
     if !args.others.is_empty() {
         return Err(usage(
-            "only a migration from release 0.1.0 takes several data directories: give the newest one",
+            "only a migration from release 0.1.0 takes several data directories: give the \
+             newest one",
         ));
     }
     let recovered = new_cluster::recover(&settings, &args.survivor).await?;
@@ -147,7 +148,10 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
     let (dir, replica) = (&settings.data_dir, restarted.replica.0);
     if let Some(issuer) = &restarted.issuer {
         note(&format!(
-            "warning: this cluster has the signing keys of the identity {issuer}, so it can mint as the original cluster (keyless credentials: {}); if it is only a copy, keep it off the network until you have run `evermint cluster identity rotate --revoke` on it",
+            "warning: this cluster has the signing keys of the identity {issuer}, so it can \
+             mint as the original cluster (keyless credentials: {}); if it is only a copy, \
+             keep it off the network until you have run `evermint cluster identity rotate \
+             --revoke` on it",
             restarted.keyless
         ));
     }
@@ -156,17 +160,18 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
     let result = json!({ "data_dir": dir, "replica": replica, "stopped": stopped });
     out.show_as(&result, |page| {
         page.line(format!(
-            "new cluster of one replica (replica {replica}) in {}: start it with `evermint serve`, using this directory as its --data-dir",
+            "new cluster of one replica (replica {replica}) in {}: start it with `evermint \
+             serve`, using this directory as its --data-dir",
             dir.display()
         ));
         page.line("never start a replica of the old cluster again");
         if stopped > 0 {
             let text = format!(
-                "{stopped} credentials have a single-use refresh token that may have been used \
-                 since; their refresh is stopped: `evermint provider refresh status --problems \
-                 --all-workspaces` lists them, and `evermint provider rotate --restored \
-                 --all-workspaces` uses them; for the users of a connector, `evermint connector \
-                 update NAME --resume` does"
+                "{stopped} credentials have a single-use refresh token that may have been \
+                 used since, so their refresh is stopped. List them with `evermint provider \
+                 refresh status --problems --all-workspaces`, and resume them with \
+                 `evermint provider rotate --restored --all-workspaces`. For the users of a \
+                 connector, run `evermint connector update NAME --resume`."
             );
             page.line(Cell::new(text, Tone::Warn));
         }

@@ -157,13 +157,13 @@ impl Monitor {
             warning(
                 "disk",
                 low.map(|space| format!("only {} MiB are free", space.free >> 20)),
-                "free or add space; a replica with a full disk mints nothing",
+                "free or add disk space; a replica with a full disk cannot mint",
             ),
             warning(
                 "api",
                 is_failing.then(|| {
                     format!(
-                        "{bad} of {} calls failed or met a limit in the last 5 minutes",
+                        "{bad} of {} calls failed or hit a limit in the last 5 minutes",
                         good + bad
                     )
                 }),

@@ -83,7 +83,8 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
                 waiting.count(),
                 "narrowed credentials have no token, so their tasks fail",
             ),
-            "`evermint explain` of their provider shows the cause; if they only queue, raise `issuers.requests_per_minute`",
+            "run `evermint explain` on their provider to see the cause; if the mints are \
+             only queued, raise `issuers.requests_per_minute`",
         ),
         warning(
             "connectors",
@@ -92,7 +93,7 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
         ),
         warning(
             "webhooks",
-            some(webhooks.count(), "webhooks do not get their events"),
+            some(webhooks.count(), "webhooks are not receiving their events"),
             "`evermint webhook list` shows the cause",
         ),
         warning(
@@ -101,13 +102,13 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
                 revocations.count(),
                 "revocations fail, so their tokens may still be valid",
             ),
-            "`evermint audit --kind revocation` shows those that have ended; revoke their tokens at the issuer",
+            "`evermint audit --kind revocation` shows the finished ones; revoke their tokens at the issuer",
         ),
         warning(
             "credential-expiry",
             some(
                 ending.count(),
-                "static credentials, keys or logins end within a week, or have ended",
+                "static credentials, keys or grants expire within a week, or have expired",
             ),
             "the metric evermint_material_remaining_seconds names their providers; replace or delete them",
         ),
@@ -118,12 +119,15 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
         ),
         warning(
             "sandbox-expiry",
-            some(sandboxes.count(), "sandboxes were not removed at their end"),
+            some(
+                sandboxes.count(),
+                "sandboxes have expired but were not removed",
+            ),
             "look at the leader's log",
         ),
         warning(
             "key-rotation",
-            some(stale, "secrets are still sealed with an old data key"),
+            some(stale, "secrets are still encrypted with an old data key"),
             "`evermint keys status` shows the progress, and the leader's log the cause",
         ),
     ]

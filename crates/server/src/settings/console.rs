@@ -19,7 +19,7 @@ impl Settings {
         };
         if self.admin_token_file.is_none() && self.oidc_issuer.is_none() {
             return Err(advised(
-                format!("not safe: the console at {address} would have no login"),
+                format!("not safe: the console at {address} would have no authentication"),
                 "--admin-token-file or --oidc-issuer; browsers on this host find the console at --admin-listen",
             ));
         }

@@ -144,8 +144,8 @@ settings! {
     /// Directory with the identity, the store and the journal of this replica. One process at a time.
     #[arg(long, value_name = "DIR")]
     value data_dir: PathBuf = "evermint-data".into();
-    /// Addresses of all replicas for each other, the same list on each of them. A replica with an empty data
-    /// directory joins their cluster.
+    /// Peer addresses of all replicas. Use the same list on each one. A replica with an empty data directory joins
+    /// the cluster that it finds there.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     value peers: Vec<String> = Vec::new();
     /// Start a new cluster when this number of replicas have found each other and all have an empty data directory.
@@ -158,14 +158,16 @@ settings! {
     /// File with the admin token, which allows everything.
     #[arg(long, value_name = "FILE")]
     maybe admin_token_file: PathBuf = None;
-    /// Allow plain text and calls without a token on loopback. For tests on a machine that nobody else uses.
-    /// Replicas with peer certificates or a join token file still use TLS with each other.
+    /// Allow loopback listeners without TLS or authentication, for tests on a machine that nobody else uses. An admin
+    /// token that you configure is still required. Replicas with peer certificates or a join token file still use TLS
+    /// with each other.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value insecure_loopback: bool = false;
-    /// The same on other addresses. Only for tests of this project: release builds refuse it.
+    /// Like --insecure-loopback, for any address. Only for tests of this project: release builds refuse it.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value insecure_network: bool = false;
-    /// A replica without contact to a leader serves tokens for this time. It could serve revoked ones.
+    /// How long a replica keeps serving tokens after it loses contact with the leader. During this time, it may serve
+    /// tokens that have been revoked.
     #[arg(long, value_name = "TIME")]
     value max_staleness: Time = Time::secs(300);
     /// Leave the cluster when the replica is stopped. For a host that will not return.
@@ -189,8 +191,8 @@ settings! {
     /// their clients.
     #[arg(long, value_delimiter = ',', value_name = "NETWORK,…", help_heading = "API")]
     value api_balancers: Vec<IpNetwork> = Vec::new();
-    /// Networks of reverse proxies that end TLS and set X-Forwarded-For. Limits, rules about networks and the audit trail
-    /// then use the addresses of their clients.
+    /// Networks of reverse proxies that terminate TLS and set X-Forwarded-For. Limits, network rules and the audit
+    /// trail then use the original client's address.
     #[arg(long, value_delimiter = ',', value_name = "NETWORK,…", help_heading = "API")]
     value api_trusted_proxies: Vec<IpNetwork> = Vec::new();
     /// Authorities of client certificates for operators, in PEM. Needs TLS. Do not use the authority of the replicas.
@@ -216,8 +218,8 @@ settings! {
     #[arg(long, value_name = "IP:PORT", help_heading = "Admin")]
     value admin_listen: SocketAddr = (Ipv4Addr::LOCALHOST, 7445).into();
 
-    /// Address of the console for browsers on other hosts. It always has TLS, and needs the admin token or an OpenID
-    /// provider for logins.
+    /// Address of the console for browsers on other hosts. It always uses TLS, and operators sign in with the admin
+    /// token or an OpenID provider.
     #[arg(long, value_name = "IP:PORT", help_heading = "Console")]
     maybe console_listen: SocketAddr = None;
     /// Its certificate chain in PEM. Without it, the console has the certificate of the API.
@@ -227,7 +229,8 @@ settings! {
     #[arg(long, value_name = "FILE", help_heading = "Console")]
     maybe console_tls_key: PathBuf = None;
 
-    /// OpenID provider for operators, exactly as in its tokens. The rules for issuers apply.
+    /// Issuer URL of the OpenID provider that authenticates operators, exactly as it appears in its tokens. The rules
+    /// for reaching issuers also apply to it.
     #[arg(long, value_name = "URL", help_heading = "OpenID provider")]
     maybe oidc_issuer: String = None;
     /// Audience of its tokens.
@@ -236,14 +239,14 @@ settings! {
     /// Claim with the roles: a name, or a path such as realm_access.roles.
     #[arg(long, value_name = "CLAIM", help_heading = "OpenID provider")]
     value oidc_roles_claim: String = "roles".to_owned();
-    /// The meaning of its values: VALUE=admin, or VALUE=ROLE@WORKSPACE with editor, maintainer or reader, and * for
-    /// all workspaces. A * at the end of a value matches any rest.
+    /// Maps values of that claim to roles: VALUE=admin, or VALUE=ROLE@WORKSPACE with editor, maintainer or reader,
+    /// and * for all workspaces. A trailing * in a value matches any suffix.
     #[arg(long, value_delimiter = ',', value_name = "RULE,…", help_heading = "OpenID provider")]
     value oidc_roles: Vec<RoleRule> = Vec::new();
     /// Claim with the scopes of a token. If it is not set, scopes are not checked.
     #[arg(long, value_name = "CLAIM", help_heading = "OpenID provider")]
     maybe oidc_scopes_claim: String = None;
-    /// Client for logins in the console, as registered at the provider with the redirect URI
+    /// OAuth client id for signing in to the console. Register it at the provider with the redirect URI
     /// http://localhost:7445/login/return.
     #[arg(long, value_name = "ID", help_heading = "OpenID provider")]
     maybe oidc_client_id: String = None;
@@ -299,20 +302,20 @@ settings! {
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", help_heading = "Memory")]
     value memory_lock: bool = false;
 
-    /// A replica starts an election when the leader has been silent for a random time between this and twice this.
+    /// Election timeout. A replica starts an election when the leader has been silent for one to two times this long.
     /// Heartbeats are sent every fifth of this time, and at most every 100ms.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_election: Time = Time::millis(400);
-    /// Silence after which the leader gives a replica's shards to others. A write may take 10/3 of this time,
-    /// and at least 5s.
+    /// How long a replica may be unreachable before the leader reassigns its shards. Writes time out after 10/3 of
+    /// this time, or 5s if that is longer.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_lost_after: Time = Time::secs(3);
-    /// A new replica gets a vote after this time without problems. A voter that is silent for this time and
-    /// raft_lost_after loses its vote to a standby.
+    /// How long a new replica must be healthy before it becomes a voter. A voter that is unreachable for this time
+    /// plus raft_lost_after is replaced by a standby.
     #[arg(long, value_name = "TIME", help_heading = "Raft")]
     value raft_stable_after: Time = Time::secs(10);
 
-    /// Largest size of the log in KiB. When it is larger, a snapshot replaces its older half.
+    /// Maximum size of the log in KiB. When it is larger, a snapshot replaces its older half.
     #[arg(long, value_name = "KIB", help_heading = "Store")]
     value store_log_kib: u64 = 65_536;
 
@@ -350,15 +353,15 @@ settings! {
     /// Private networks with issuers, such as 10.20.0.0/16.
     #[arg(long, value_delimiter = ',', value_name = "CIDR,…", help_heading = "Issuers")]
     value issuers_allow_networks: Vec<IpNetwork> = Vec::new();
-    /// Token endpoints that do not come from a built-in profile or a profile of the platform: hosts (idp.example.com,
-    /// *.example.com) or URL prefixes. The same on all replicas.
+    /// Allowed token endpoints, in addition to those of built-in and platform profiles: hosts (idp.example.com,
+    /// *.example.com) or URL prefixes. Use the same list on all replicas.
     #[arg(long, value_delimiter = ',', value_name = "PATTERN,…", help_heading = "Issuers")]
     value issuers_allow_endpoints: Vec<EndpointPattern> = Vec::new();
     /// Send requests for a token endpoint to a URL on loopback. For tests; needs --issuers-allow-loopback.
     #[arg(long, value_delimiter = ',', value_name = "ENDPOINT=URL,…", help_heading = "Issuers")]
     value issuers_endpoint_overrides: Vec<EndpointOverride> = Vec::new();
-    /// Directories with token files that material may name. They are for editors of the workspace `default`, and of
-    /// all workspaces. Write DIR=WORKSPACE for another workspace, and DIR=* for all.
+    /// Directories from which providers may read token files. A plain DIR is available to editors of the workspace
+    /// `default` and to editors of all workspaces. Write DIR=WORKSPACE for another workspace, or DIR=* for all.
     #[arg(long, value_delimiter = ',', value_name = "DIR,…", help_heading = "Issuers")]
     value issuers_token_file_dirs: Vec<TokenDirectory> = Vec::new();
     /// Workspaces whose providers may use the identity that a cloud gives to this host, or * for all. The same on all
@@ -382,10 +385,10 @@ settings! {
     /// Directory with `token` and `ca.crt` of this replica's service account. The token goes only to that API server.
     #[arg(long, value_name = "DIR", help_heading = "Issuers")]
     value issuers_kubernetes_account: PathBuf = "/var/run/secrets/kubernetes.io/serviceaccount".into();
-    /// Largest number of simultaneous mints at one issuer.
+    /// Maximum number of simultaneous mints at one issuer.
     #[arg(long, value_name = "N", help_heading = "Issuers")]
     value issuers_concurrency: u32 = 16;
-    /// Largest number of requests to one issuer in a minute.
+    /// Maximum number of requests to one issuer in a minute.
     #[arg(long, value_name = "N", help_heading = "Issuers")]
     value issuers_requests_per_minute: u32 = 6_000;
 
@@ -393,16 +396,17 @@ settings! {
     #[arg(skip)]
     value exec_commands: BTreeMap<String, CommandLine> = BTreeMap::new();
 
-    /// Connections of all clients. One address may have an eighth of them, and at least 1024.
+    /// Maximum number of client connections. One IP address may use an eighth of them, or 1024 if that is more.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_connections: usize = 8_192;
-    /// Calls of one sandbox or operator per second, on average. Twice as many are accepted at once.
+    /// Maximum average calls per second for one sandbox or operator. Bursts may be twice as large.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_calls_per_second: u32 = 1_000;
-    /// Credentials of a workspace. It may have as many sandboxes, and a fifth as many providers.
+    /// Maximum number of credentials per workspace. The limit for sandboxes is the same, and the limit for providers
+    /// is a fifth of it.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_credentials: usize = 100_000;
-    /// Connections of users in a workspace, over all of its connectors.
+    /// Maximum number of user connections per workspace, across all its connectors.
     #[arg(long, value_name = "N", help_heading = "Limits")]
     value limit_users: usize = 1_000_000;
 
@@ -413,7 +417,7 @@ settings! {
     #[arg(long, value_name = "FILTER", help_heading = "Log")]
     value log_filter: String = LOG_FILTER.to_owned();
 
-    /// URL at which an OpenTelemetry collector takes traces of mints, by OTLP over HTTP:
+    /// Send traces of mints to this OpenTelemetry collector (OTLP over HTTP), such as
     /// http://localhost:4318/v1/traces.
     #[arg(long, value_name = "URL", help_heading = "Traces")]
     maybe trace_endpoint: String = None;
@@ -485,7 +489,8 @@ impl Settings {
         ] {
             if listen.ip().is_unspecified() && advertise.is_none() {
                 return Err(usage(format!(
-                    "{name}_listen is {listen}, which is not an address for others: give {name}_advertise"
+                    "{name}_listen is {listen}, which other hosts cannot connect to: give \
+                     {name}_advertise"
                 )));
             }
         }

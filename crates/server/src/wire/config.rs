@@ -159,7 +159,7 @@ fn join_token(path: Option<&Path>) -> Result<Option<PinnedJoinToken>> {
         }
         Err(error) => Err(format!("cannot read the join token from {file}: {error}")),
     };
-    let advice = "`evermint cluster join-token --out FILE`, where the cluster runs";
+    let advice = "run `evermint cluster join-token --out FILE` against the running cluster";
     token.map(Some).map_err(|problem| advised(problem, advice))
 }
 

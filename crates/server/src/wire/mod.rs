@@ -155,7 +155,7 @@ impl RunningReplica {
         if self.leave && !drained {
             // The journal may hold the only copy of a refresh token.
             tracing::warn!(
-                "did not leave the cluster: a mint has not ended; start this replica again"
+                "did not leave the cluster: a mint has not finished; start this replica again"
             );
         } else if self.leave {
             match self.node.leave().await {

@@ -56,7 +56,7 @@ impl Parts {
             Some(Ok((part, Ok(_)))) => anyhow!("{part} stopped unexpectedly"),
             Some(Ok((part, Err(error)))) => error.context(format!("{part} failed")),
             Some(Err(panic)) => anyhow!("a part of the replica failed: {panic}"),
-            None => anyhow!("the replica has ended"),
+            None => anyhow!("the replica has stopped"),
         }
     }
 

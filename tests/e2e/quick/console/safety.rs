@@ -15,7 +15,7 @@ fn a_replica_does_not_start_with_a_reachable_console_that_lacks_tls_or_a_login()
     let api_tls = ["--api-tls-cert=cert", "--api-tls-key=key"];
     for (settings, problem) in [
         (&["--admin-token-file=token"][..], "would have no TLS"),
-        (&tls, "would have no login"),
+        (&tls, "would have no authentication"),
         (&api_tls, "would have no login"),
         (&tls[..1], "belong together"),
     ] {

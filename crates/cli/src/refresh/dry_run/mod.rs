@@ -20,7 +20,7 @@ Examples:
   evermint provider test vertex --credential-key VERTEX_AI_TOKEN -o json
   evermint provider test vertex --explain
 
-Opens the material on a replica, checks that the token endpoint is reachable and, for strategies that
+Decrypts the material on a replica, checks that the token endpoint is reachable and, for strategies that
 consume nothing, mints once and discards the token. A refresh token is never sent: it may be for
 single use. Changes nothing. The exit code is 1 if a step failed.";
 

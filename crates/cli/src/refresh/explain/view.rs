@@ -30,7 +30,7 @@ impl Render for Explanation {
         if !refresh.cause.is_empty() {
             fields.push(("cause", refresh.cause.as_str().into()));
         }
-        fields.push(("you can do", self.remedy().into()));
+        fields.push(("next step", self.remedy().into()));
         page.fields(&fields);
         page.line("");
         page.line("Next:");
@@ -140,7 +140,7 @@ mod tests {
              token       generation 7, minted 60 s ago\n\
              waits for   the time of its next mint\n\
              owner       replica 2: the leader gave it shard 17, which contains the credential\n\
-             you can do  nothing; `evermint provider refresh rotate` mints at once\n\
+             next step   none needed; to mint now, run `evermint provider refresh rotate`\n\
              \n\
              Next:\n\
              \x20    in 30 min  the next mint (due)\n\

@@ -24,11 +24,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Options of delete commands.
 #[derive(Args, Debug)]
 pub struct CleanupArgs {
-    /// Also let the issuer revoke the grant and the token (RFC 7009). The token is not served any more.
+    /// Also revoke the grant and the token at the issuer (RFC 7009), and stop serving the token.
     #[arg(long)]
     pub(crate) revoke: bool,
-    /// Wait for the issuer's response, at most for this time (default 60s). The exit code is 1 if the
-    /// revocation failed, and 3 if its outcome is open.
+    /// Wait for the issuer's response, for up to TIME (default 60s). The exit code is 1 if the revocation failed, and
+    /// 3 if its outcome is not known yet.
     #[arg(
         long,
         value_name = "TIME",

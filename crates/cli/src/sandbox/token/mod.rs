@@ -56,7 +56,8 @@ pub async fn revoke(sandbox: String, client: &ClientContext) -> Result<()> {
         sandbox: sandbox.clone(),
     };
     let position = client.gateways.write(request).await?.position;
-    let text = format!("all tokens of sandbox {sandbox} are revoked; their open streams end");
+    let text =
+        format!("all tokens of sandbox {sandbox} are revoked; their open streams are closed");
     let result = json!({ "sandbox": sandbox, "position": position });
     client.out.show_as(&result, |page| page.line(text))
 }

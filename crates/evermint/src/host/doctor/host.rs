@@ -19,7 +19,7 @@ const CERTIFICATE_MIN_MS: u64 = 14 * 86_400_000;
 
 pub(super) async fn check(settings: &Settings, findings: &mut CheckResults) {
     match settings.check() {
-        Ok(()) => findings.ok("configuration", "the settings fit together"),
+        Ok(()) => findings.ok("configuration", "the settings are consistent"),
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
     disk(settings, findings);
@@ -60,7 +60,8 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
                 true => findings.problem(
                     "disk",
                     told,
-                    "free some space; with a full disk, a replica only serves the tokens that it already has",
+                    "free some space; with a full disk, a replica only serves the tokens that \
+                     it already has",
                 ),
                 false => findings.ok("disk", told),
             }
@@ -84,7 +85,8 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
         Err(error) => findings.error(
             "disk",
             &error,
-            "make sure that the disk has free space, and that this user may write to the data directory",
+            "make sure that the disk has free space, and that this user may write to the data \
+             directory",
         ),
     }
 }

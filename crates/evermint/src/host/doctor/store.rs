@@ -74,7 +74,7 @@ async fn compare_with_cluster(
     let (name, given) = (keyring.kek_name(), keyring.kek_names());
     let Ok(status) = keys::status(client, false).await else {
         let told = format!("the key {name} can be read, but was not compared with the cluster's");
-        let remedy = "run doctor with a login that may use `evermint keys status`";
+        let remedy = "run doctor with credentials that may use `evermint keys status`";
         return findings.warning("key", told, remedy);
     };
     let used = status.keks.into_iter().filter(|kek| kek.data_keys > 0);
