@@ -130,7 +130,11 @@ async fn run(
     let tls = |files| follow(files, config.certificates.as_ref());
     let tls = config.tls.as_ref().map(tls).transpose()?;
     if let Ok(address) = listener.local_addr() {
-        tracing::info!({ names::ADDRESS } = %address, tls = config.tls.is_some(), "serving gRPC and HTTP");
+        tracing::info!(
+            { names::ADDRESS } = %address,
+            tls = config.tls.is_some(),
+            "serving gRPC and HTTP"
+        );
     }
 
     let replica = Arc::new(ReplicaState::new(Arc::clone(&ports.view), config.limits));

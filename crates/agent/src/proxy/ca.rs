@@ -65,26 +65,30 @@ impl Ca {
         given: Option<&Path>,
         upstreams: &[CertificateDer<'_>],
     ) -> Result<Self, Error> {
-        let state = |what: &Path, e: &dyn std::fmt::Display| Error::state(what, e);
         let files = PublicFiles::create(dir)?;
-        let both = given.map_or_else(|| files.dir.join("ca.pem"), Path::to_owned);
+        let key_file = given.map_or_else(|| files.dir.join("ca.pem"), Path::to_owned);
+        let failed = |error: &dyn std::fmt::Display| Error::state(key_file.as_path(), error);
+
         // If two agents start at once, both use the CA that is created first.
-        if given.is_none() && !both.exists() {
-            let pem = generate().map_err(|e| state(&both, &e))?;
-            create(&both, pem).map_err(|e| state(&both, &e))?;
+        if given.is_none() && !key_file.exists() {
+            let pem = generate().map_err(|e| failed(&e))?;
+            create(&key_file, pem).map_err(|e| failed(&e))?;
         }
-        let pem = fs::read(&both).map_err(|e| state(&both, &e))?;
-        let certificate = CertificateDer::from_pem_slice(&pem).map_err(|e| state(&both, &e))?;
-        let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|e| state(&both, &e))?;
-        let key = KeyPair::try_from(&key).map_err(|e| state(&both, &e))?;
+
+        let pem = fs::read(&key_file).map_err(|e| failed(&e))?;
+        let certificate = CertificateDer::from_pem_slice(&pem).map_err(|e| failed(&e))?;
+        let key = PrivatePkcs8KeyDer::from_pem_slice(&pem).map_err(|e| failed(&e))?;
+        let key = KeyPair::try_from(&key).map_err(|e| failed(&e))?;
+
         let added = to_pem(&certificate) + &String::from_iter(upstreams.iter().map(to_pem));
         files.trust(&added)?;
+
         Ok(Self {
-            issuer: Issuer::from_ca_cert_der(&certificate, key).map_err(|e| state(&both, &e))?,
+            issuer: Issuer::from_ca_cert_der(&certificate, key).map_err(|e| failed(&e))?,
             certificate,
             leaves: Mutex::default(),
             added,
-            key_file: both,
+            key_file,
             files,
         })
     }
@@ -101,6 +105,7 @@ impl Ca {
         {
             return Some(Arc::clone(leaf));
         }
+
         let leaf = Arc::new(self.issue(host, now).ok()?);
         if leaves.len() >= HOSTS_MAX {
             leaves.clear();
@@ -123,6 +128,7 @@ impl Ca {
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+
         let key = KeyPair::generate()?;
         let certificate = params.signed_by(&key, &self.issuer)?;
         let der = PrivateKeyDer::Pkcs8(key.serialize_der().into());
@@ -146,7 +152,7 @@ pub(crate) fn is_own_host(host: &str) -> bool {
 pub(crate) struct HostCertificate {
     pub(crate) ca: Arc<Ca>,
     pub(crate) host: String,
-    /// Presents one for the requested name instead: a shared agent does not know its names.
+    /// Accepts any requested name, because a shared agent does not know its own host names.
     pub(crate) has_any_name: bool,
 }
 
@@ -160,14 +166,15 @@ impl std::fmt::Debug for HostCertificate {
 
 impl ResolvesServerCert for HostCertificate {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let requested = hello.server_name();
-        let other = requested.is_some_and(|name| {
-            !(name.eq_ignore_ascii_case(&self.host) || is_own_host(name) && is_own_host(&self.host))
-        });
-        if other {
-            self.ca.leaf(requested.filter(|_| self.has_any_name)?)
-        } else {
-            self.ca.leaf(&self.host)
+        let is_expected = |name: &str| {
+            name.eq_ignore_ascii_case(&self.host) || (is_own_host(name) && is_own_host(&self.host))
+        };
+
+        match hello.server_name() {
+            None => self.ca.leaf(&self.host),
+            Some(name) if is_expected(name) => self.ca.leaf(&self.host),
+            Some(name) if self.has_any_name => self.ca.leaf(name),
+            Some(_) => None,
         }
     }
 }
@@ -195,7 +202,7 @@ fn generate() -> Result<String, rcgen::Error> {
     Ok(certificate.pem() + &key.serialize_pem())
 }
 
-/// Creates a file with mode 0600 as a whole, unless it exists.
+/// Creates a file with mode 0600 atomically, unless it exists.
 fn create(path: &Path, content: String) -> io::Result<()> {
     let temporary = path.with_extension(std::process::id().to_string());
     TokenFile::new(&temporary).replace(&Secret::from(content))?;

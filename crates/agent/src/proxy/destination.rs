@@ -30,14 +30,17 @@ pub(crate) enum Inner {
 }
 
 /// A host or a pattern, with an optional port.
-struct HostRule(String, Option<u16>);
+struct HostRule {
+    pattern: String,
+    port: Option<u16>,
+}
 
 /// Decides where the proxy connects to.
 pub(crate) struct Destinations {
     inner: Inner,
     local_hosts: Vec<HostRule>,
     local_networks: Vec<IpNetwork>,
-    /// The only hosts without a credential; `None` for all.
+    /// The hosts without a credential that programs may reach. `None` allows all of them.
     unbound: Option<Vec<HostRule>>,
     /// Ports of the agent's listeners on this machine.
     own: Vec<u16>,
@@ -48,16 +51,16 @@ pub(crate) struct Destinations {
 /// Time after which the next address of a host is tried too ([RFC 8305 §5](https://www.rfc-editor.org/rfc/rfc8305#section-5)).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Time for the lookup of a host behind a proxy: such networks often know only their own names.
-const LOOKUP: Duration = Duration::from_secs(1);
+/// Limits the DNS lookup of a host behind a proxy. Such networks often resolve only internal names.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why there is no connection.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum NoConnection {
     /// Programs must not connect to this address.
     #[error(
-        "{0} is this machine or its inner network, link-local or a metadata service: allow the host with --allow-local \
-         if programs may reach it"
+        "{0} is an address of this machine or its private network, link-local or a metadata \
+         service: allow the host with --allow-local if programs may reach it"
     )]
     Local(IpAddr),
     /// The host is not listed, and its address is in none of the allowed networks.
@@ -76,12 +79,16 @@ impl HostRule {
         let authority = text.parse::<http::uri::Authority>().ok();
         let authority =
             authority.filter(|a| a.host() == text || a.port_u16().is_some() && !text.contains('@'));
-        let rule = authority.map(|a| Self(host_of(&a), a.port_u16()));
+        let rule = authority.map(|a| Self {
+            pattern: host_of(&a),
+            port: a.port_u16(),
+        });
         rule.ok_or_else(|| Error::setting(setting, format!("{text} is not in the form HOST:PORT")))
     }
 
     fn allows(&self, endpoint: &ProxyTarget) -> bool {
-        host_matches(&self.0, &endpoint.host) && self.1.is_none_or(|port| port == endpoint.port)
+        host_matches(&self.pattern, &endpoint.host)
+            && self.port.is_none_or(|port| port == endpoint.port)
     }
 }
 
@@ -97,15 +104,19 @@ impl Destinations {
             .allow_hosts
             .iter()
             .map(|text| HostRule::parse("allow_host", text));
-        Ok(Self {
-            inner,
-            unbound: match config.unbound {
-                _ if !config.allow_hosts.is_empty() => {
-                    Some(hosts.chain(local_hosts.clone()).collect::<Result<_, _>>()?)
-                }
+
+        let unbound = if config.allow_hosts.is_empty() {
+            match config.unbound {
                 Unbound::Refuse => Some(Vec::new()),
                 Unbound::Pass => None,
-            },
+            }
+        } else {
+            Some(hosts.chain(local_hosts.clone()).collect::<Result<_, _>>()?)
+        };
+
+        Ok(Self {
+            inner,
+            unbound,
             local_hosts: local_hosts.collect::<Result<_, _>>()?,
             local_networks: local.filter_map(|text| text.parse().ok()).collect(),
             own: own.iter().map(SocketAddr::port).collect(),
@@ -129,11 +140,14 @@ impl Destinations {
 
     /// The allowed services on loopback that are named with their port.
     pub(crate) fn loopback_services(&self) -> impl Iterator<Item = ProxyTarget> {
-        let hosts = self.local_hosts.iter().filter(|rule| is_loopback(&rule.0));
+        let hosts = self
+            .local_hosts
+            .iter()
+            .filter(|rule| is_loopback(&rule.pattern));
         hosts.filter_map(|rule| {
             Some(ProxyTarget {
-                host: rule.0.clone(),
-                port: rule.1?,
+                host: rule.pattern.clone(),
+                port: rule.port?,
             })
         })
     }
@@ -145,30 +159,34 @@ impl Destinations {
         time: Duration,
     ) -> Result<TcpStream, NoConnection> {
         let connecting = async {
-            let mut last = NoConnection::Unreachable(io::ErrorKind::NotFound.into());
+            let mut last_error = NoConnection::Unreachable(io::ErrorKind::NotFound.into());
             let mut addresses = match lookup_host((endpoint.host.as_str(), endpoint.port)).await {
                 Err(_) if !self.is_listed(endpoint) => return Err(NoConnection::Unlisted),
                 found => found?,
             };
+
             let mut attempts = JoinSet::new();
             loop {
-                match addresses
+                let next = addresses
                     .next()
-                    .map(|address| self.check(endpoint, address).map(|()| address))
-                {
+                    .map(|address| self.check(endpoint, address).map(|()| address));
+                match next {
                     Some(Ok(address)) => drop(attempts.spawn(TcpStream::connect(address))),
-                    Some(Err(refused)) => last = refused,
-                    None if attempts.is_empty() => return Err(last),
+                    Some(Err(refused)) => last_error = refused,
+                    None if attempts.is_empty() => return Err(last_error),
                     None => {}
                 }
+
+                // A slow attempt keeps running while the next address is tried.
                 match timeout(ATTEMPT_DELAY, attempts.join_next()).await {
                     Ok(Some(Ok(Ok(stream)))) => return Ok(stream),
-                    Ok(Some(Ok(Err(error)))) => last = error.into(),
+                    Ok(Some(Ok(Err(error)))) => last_error = error.into(),
                     _ => {}
                 }
             }
         };
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "it does not answer");
+
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the connection timed out");
         timeout(time, connecting).await.map_err(late)?
     }
 
@@ -195,7 +213,11 @@ impl Destinations {
 
     /// Checks the addresses as far as they are known here: the proxy looks the name up again, and may use any of them.
     async fn check_behind_proxy(&self, endpoint: &ProxyTarget) -> Result<(), NoConnection> {
-        let addresses = timeout(LOOKUP, lookup_host((endpoint.host.as_str(), endpoint.port))).await;
+        let addresses = timeout(
+            LOOKUP_TIMEOUT,
+            lookup_host((endpoint.host.as_str(), endpoint.port)),
+        )
+        .await;
         let addresses = Vec::from_iter(addresses.into_iter().flatten().flatten());
         if addresses.is_empty() && !self.is_listed(endpoint) {
             return Err(NoConnection::Unlisted);
@@ -215,9 +237,11 @@ impl Destinations {
             return self.connect(endpoint, time).await;
         };
         self.check_behind_proxy(endpoint).await?;
+
         let other = |error: String| NoConnection::Unreachable(io::Error::other(error));
         let uri = format!("https://{endpoint}").parse();
         let uri = uri.map_err(|e: http::uri::InvalidUri| other(e.to_string()))?;
+
         let opening = through(proxy.clone(), HttpConnector::new(), uri);
         match timeout(time, opening).await {
             Ok(Ok(stream)) => Ok(stream.into_inner()),
@@ -237,12 +261,11 @@ impl Destinations {
         }
 
         let is_allowed_host = self.local_hosts.iter().any(|host| host.allows(endpoint));
-        if is_allowed_host
-            || self
-                .local_networks
-                .iter()
-                .any(|network| network.contains(ip))
-        {
+        let is_allowed_network = self
+            .local_networks
+            .iter()
+            .any(|network| network.contains(ip));
+        if is_allowed_host || is_allowed_network {
             return Ok(());
         }
 
@@ -279,16 +302,21 @@ fn is_own_address(ip: IpAddr) -> bool {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
+
     // Connecting a UDP socket sends nothing.
     let route = || {
         let socket = UdpSocket::bind((any, 0))?;
         socket.connect((ip, 9))?;
         socket.local_addr()
     };
-    // The source for a secondary address is the primary one. Some machines let a socket have any address.
+    if route().is_ok_and(|source| source.ip() == ip) {
+        return true;
+    }
+
+    // Packets to a secondary address have the primary one as their source, so try to bind to it.
+    // That proves nothing on a machine that can bind to any address, even a documentation address.
     let can_bind = |ip: IpAddr| UdpSocket::bind((ip, 0)).is_ok();
-    route().is_ok_and(|source| source.ip() == ip)
-        || ip.is_ipv4() && can_bind(ip) && !can_bind([203, 0, 113, 253].into())
+    ip.is_ipv4() && can_bind(ip) && !can_bind([203, 0, 113, 253].into())
 }
 
 #[cfg(test)]

@@ -157,12 +157,13 @@ async fn owner_of(state: &AgentState, installation: Credential<'_>) -> Option<St
         .await
         .ok()
         .flatten();
-    let until = Instant::now()
-        + if owner.is_some() {
-            OWNER_LIFETIME
-        } else {
-            RETRY_AFTER
-        };
+
+    let lifetime = if owner.is_some() {
+        OWNER_LIFETIME
+    } else {
+        RETRY_AFTER
+    };
+    let until = Instant::now() + lifetime;
     state
         .github_owners
         .current()

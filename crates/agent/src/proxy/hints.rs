@@ -29,8 +29,8 @@ pub enum BlockedBy {
 
 #[derive(Default)]
 pub(crate) struct Hints {
-    /// The hosts that have had their hint.
-    told: Mutex<BTreeSet<String>>,
+    /// The hosts about which a warning has been logged.
+    warned: Mutex<BTreeSet<String>>,
     blocked: Mutex<BTreeSet<(BlockedBy, String)>>,
 }
 
@@ -43,10 +43,11 @@ impl Hints {
         };
 
         let endpoint = endpoint.to_string();
-        let host = endpoint
-            .strip_suffix(":443")
-            .filter(|_| cause != BlockedBy::LocalAddress)
-            .unwrap_or(&endpoint);
+        let host = if cause == BlockedBy::LocalAddress {
+            endpoint.as_str()
+        } else {
+            endpoint.strip_suffix(":443").unwrap_or(&endpoint)
+        };
 
         // The user will paste this into a shell, so the program must not get a wildcard or a command into it.
         let is_plain = host
@@ -70,14 +71,16 @@ impl Hints {
             .collect()
     }
 
-    /// The agent does not see a placeholder in a tunnel. So it warns, once, of a host that is named like an attached service.
+    /// Warns once about a tunnel to a host whose name resembles that of an attached service. The
+    /// program may be sending a placeholder there, which the agent cannot see or replace.
     pub(crate) fn tunnelled(&self, snapshot: &Snapshot, host: &str) {
         let related = snapshot
             .credentials()
             .find(|c| c.endpoints().iter().any(|e| is_related(&e.host, host)));
         let Some(credential) = related else { return };
-        let mut told = self.told.lock().unwrap_or_else(PoisonError::into_inner);
-        if told.len() < HINTS_MAX && told.insert(host.to_owned()) {
+
+        let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        if warned.len() < HINTS_MAX && warned.insert(host.to_owned()) {
             tracing::warn!(
                 "{host} gets no token for the placeholder of {}: {}",
                 credential.key(),

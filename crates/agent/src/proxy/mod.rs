@@ -10,8 +10,10 @@
 
 pub(crate) mod ca;
 pub(crate) mod destination;
+mod errors;
 pub(crate) mod github;
 pub(crate) mod hints;
+mod outgoing;
 pub(crate) mod placeholder;
 pub(crate) mod sigv4;
 pub(crate) mod target;
@@ -21,22 +23,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_client::{Credential, Snapshot};
-use http::header::{CONTENT_TYPE, COOKIE, HOST};
+use http::header::HOST;
 use http::request::Parts;
-use http::uri::{Authority, PathAndQuery, Scheme};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version};
+use http::uri::Scheme;
+use http::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
-use percent_encoding::{CONTROLS, utf8_percent_encode};
-use serde_json::json;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 
 use crate::callers::quota::Slot;
-use crate::error_response::{ErrorResponse, json_response};
-use crate::proxy::destination::NoConnection;
+use crate::error_response::ErrorResponse;
+pub(crate) use crate::proxy::errors::refuse;
+use crate::proxy::errors::{
+    UNREACHABLE, bad_request, connection_error, host_not_allowed, refuse_grpc,
+};
 use crate::proxy::hints::BlockedBy;
+use crate::proxy::outgoing::{outgoing_head, parse_host};
 use crate::proxy::placeholder::OriginalRequest;
-use crate::proxy::target::{ProxyTarget, default_port};
+use crate::proxy::target::ProxyTarget;
 use crate::router::inference;
 use crate::server::{AgentServer, ConnectionKind};
 use crate::state::AgentState;
@@ -46,15 +50,15 @@ use crate::upstream::body::Body;
 use crate::upstream::exchange::{Attempt, Exchange, is_grpc};
 use crate::upstream::first_token::is_expected;
 use crate::upstream::request_body::RequestBody;
-use crate::upstream::{PlainConnection, Protocol, UpstreamFailure, body, lease, strip};
+use crate::upstream::{PlainConnection, Protocol, UpstreamFailure, body, lease};
 
-/// Time for the refusals of running calls, before their tunnel closes.
+/// How long a tunnel stays open after its binding is removed, so that running calls get their errors.
 const UNBOUND_GRACE: Duration = Duration::from_millis(500);
-const UNREACHABLE: (StatusCode, &str) = (StatusCode::BAD_GATEWAY, "upstream-unreachable");
 
 fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
     let snapshot = state.client.snapshot();
-    // After the end, the program learns the cause instead of sending its placeholder.
+    // An endpoint stays bound after the sandbox loses its access, so that the program gets an error
+    // with the cause instead of sending its placeholder to the API.
     snapshot.binds(&endpoint.host, endpoint.port)
         || snapshot.bound_until_end(&endpoint.host, endpoint.port)
 }
@@ -74,8 +78,9 @@ fn check_unbound(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), Error
         );
         return Err(ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text));
     }
+
     if !state.destinations.allows_unbound(endpoint) {
-        return Err(unbound(state, endpoint));
+        return Err(host_not_allowed(state, endpoint));
     }
     Ok(())
 }
@@ -91,42 +96,46 @@ pub(crate) async fn connect(
         .authority()
         .and_then(|a| ProxyTarget::of(a, None));
     let Some(endpoint) = endpoint else {
-        return refuse(&bad("CONNECT needs a host and a port"));
+        return refuse(&bad_request("CONNECT needs a host and a port"));
     };
+
     if endpoint.is_inference() {
-        return open(server, state, request, endpoint, |_, _| {
+        return intercept(server, state, request, endpoint, |_, _| {
             ConnectionKind::Inference
         });
     }
     if is_bound(state, &endpoint) {
-        return open(server, state, request, endpoint, ConnectionKind::Bound);
+        return intercept(server, state, request, endpoint, ConnectionKind::Bound);
     }
-    let record = record(state, request.method(), &endpoint);
+
+    let record = begin_record(state, request.method(), &endpoint);
     if let Err(why) = check_unbound(state, &endpoint) {
         return record.end_with(refuse(&why));
     }
+
     let connecting = state.destinations.tunnel(&endpoint, state.limits.connect);
     let upstream = match connecting.await {
         Ok(upstream) => upstream,
-        Err(error) => return record.end_with(refuse(&unconnected(state, &endpoint, &error))),
+        Err(error) => return record.end_with(refuse(&connection_error(state, &endpoint, &error))),
     };
+
     state
         .hints
         .tunnelled(&state.client.snapshot(), &endpoint.host);
     state.metrics.tunnelled.inc();
-    state.tasks.spawn(pass_on(request, upstream));
+    state.tasks.spawn(relay(request, upstream));
     record.end_with(Response::new(body::empty()))
 }
 
-/// Begins the record of a request, without its path: that may contain a secret of the program.
-fn record(state: &AgentState, method: &Method, endpoint: &ProxyTarget) -> CallRecord {
+/// Begins the record of a request, without its path, which may contain the program's own secrets.
+fn begin_record(state: &AgentState, method: &Method, endpoint: &ProxyTarget) -> CallRecord {
     let mut record = CallRecord::begin(state.recorder.as_ref(), method);
     record.set_host(&endpoint.host, Some(endpoint.port));
     record
 }
 
 /// Copies bytes in both directions until both sides are done.
-async fn pass_on(request: Request<RequestBody>, mut upstream: TcpStream) {
+async fn relay(request: Request<RequestBody>, mut upstream: TcpStream) {
     let _ = upstream.set_nodelay(true);
     let _slot = request.extensions().get::<Arc<Slot>>().cloned();
     if let Ok(upgraded) = hyper::upgrade::on(request).await {
@@ -135,8 +144,8 @@ async fn pass_on(request: Request<RequestBody>, mut upstream: TcpStream) {
     }
 }
 
-/// Serves the requests in the tunnel.
-fn open(
+/// Accepts a tunnel, and serves the requests inside it instead of relaying its bytes.
+fn intercept(
     server: &AgentServer,
     state: &Arc<AgentState>,
     request: Request<RequestBody>,
@@ -145,6 +154,7 @@ fn open(
 ) -> Response<Body> {
     let inside = server.in_tunnel_of(state);
     let unbound = until_unbound(Arc::clone(state), endpoint.clone());
+
     state.tasks.spawn(async move {
         let _slot = request.extensions().get::<Arc<Slot>>().cloned();
         if let Ok(upgraded) = hyper::upgrade::on(request).await {
@@ -157,12 +167,16 @@ fn open(
     Response::new(body::empty())
 }
 
-/// A tunnel must not outlive its binding: without one, its endpoint may be forbidden.
+/// Returns shortly after `endpoint` loses its binding. Its tunnels must then close, because the
+/// program may not be allowed to reach it without one.
 async fn until_unbound(state: Arc<AgentState>, endpoint: ProxyTarget) {
     let mut changes = state.client.subscribe();
-    while (endpoint.is_inference() || is_bound(&state, &endpoint))
-        && changes.changed().await.is_ok()
-    {}
+    while endpoint.is_inference() || is_bound(&state, &endpoint) {
+        if changes.changed().await.is_err() {
+            break;
+        }
+    }
+
     tokio::time::sleep(UNBOUND_GRACE).await;
 }
 
@@ -172,25 +186,35 @@ pub(crate) async fn absolute(
     request: Request<RequestBody>,
 ) -> Response<Body> {
     let uri = request.uri();
-    let endpoint = uri.authority().and_then(|a| ProxyTarget::of(a, Some(80)));
-    let (Some(endpoint), true) = (endpoint, uri.scheme() == Some(&Scheme::HTTP)) else {
-        return refuse(&bad("the proxy supports only http:// URLs and CONNECT"));
+    let endpoint = if uri.scheme() == Some(&Scheme::HTTP) {
+        uri.authority().and_then(|a| ProxyTarget::of(a, Some(80)))
+    } else {
+        None
     };
+    let Some(endpoint) = endpoint else {
+        return refuse(&bad_request(
+            "the proxy supports only http:// URLs and CONNECT",
+        ));
+    };
+
     if endpoint.is_inference() {
         return inference::serve(state, request).await;
     }
     if is_bound(state, &endpoint) {
         return forward(state, &endpoint, Scheme::HTTP, None, request).await;
     }
+
     let method = request.method().clone();
-    let refused = |why: ErrorResponse| record(state, &method, &endpoint).end_with(refuse(&why));
+    let refused =
+        |why: ErrorResponse| begin_record(state, &method, &endpoint).end_with(refuse(&why));
     if let Err(why) = check_unbound(state, &endpoint) {
         return refused(why);
     }
+
     let connecting = state.destinations.plain(&endpoint, state.limits.connect);
     match connecting.await {
         Ok(upstream) => forward(state, &endpoint, Scheme::HTTP, Some(upstream), request).await,
-        Err(error) => refused(unconnected(state, &endpoint, &error)),
+        Err(error) => refused(connection_error(state, &endpoint, &error)),
     }
 }
 
@@ -203,11 +227,14 @@ pub(crate) async fn bound(
 ) -> Response<Body> {
     // Another host name at the same address may belong to somebody else.
     let host = request.uri().authority().cloned();
-    let host = host.or_else(|| authority(request.headers().get(HOST)?));
+    let host = host.or_else(|| parse_host(request.headers().get(HOST)?));
     if !host.is_some_and(|host| endpoint.is(&host, scheme)) {
-        let refused = refuse(&bad(&format!("this tunnel leads only to {endpoint}")));
-        return record(state, request.method(), endpoint).end_with(refused);
+        let refused = refuse(&bad_request(&format!(
+            "this tunnel leads only to {endpoint}"
+        )));
+        return begin_record(state, request.method(), endpoint).end_with(refused);
     }
+
     forward(state, endpoint, scheme.clone(), None, request).await
 }
 
@@ -220,10 +247,11 @@ async fn forward(
     request: Request<RequestBody>,
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let mut record = record(state, &head.method, endpoint);
+    let mut record = begin_record(state, &head.method, endpoint);
     if connection.is_none() {
         record.set_path(head.uri.path(), &[]);
     }
+
     let forwarded = Box::pin(exchange(
         state,
         endpoint,
@@ -234,24 +262,36 @@ async fn forward(
         &mut record,
     ))
     .await;
-    let response = forwarded.unwrap_or_else(|error_response| {
-        state.metrics.refused.inc();
-        let snapshot = state.client.snapshot();
-        tracing::warn!(
-            { names::SANDBOX } = state.quota.as_ref().map(|_| snapshot.sandbox_name()),
-            { names::ENDPOINT } = endpoint.to_string(),
-            { names::REASON } = error_response.reason,
-            { names::CAUSE } = error_response.message,
-            "proxy request failed"
-        );
-        match is_grpc(&head.headers) {
-            true => refuse_grpc(&error_response),
-            false => refuse(&error_response),
-        }
-    });
+
+    let response = forwarded.unwrap_or_else(|error| report_failure(state, endpoint, &head, &error));
     record.end_with(response)
 }
 
+/// Counts and logs a request that could not be forwarded, and returns the response for the program.
+fn report_failure(
+    state: &AgentState,
+    endpoint: &ProxyTarget,
+    head: &Parts,
+    error_response: &ErrorResponse,
+) -> Response<Body> {
+    state.metrics.refused.inc();
+    let snapshot = state.client.snapshot();
+    tracing::warn!(
+        { names::SANDBOX } = state.quota.as_ref().map(|_| snapshot.sandbox_name()),
+        { names::ENDPOINT } = endpoint.to_string(),
+        { names::REASON } = error_response.reason,
+        { names::CAUSE } = error_response.message,
+        "proxy request failed"
+    );
+
+    if is_grpc(&head.headers) {
+        refuse_grpc(error_response)
+    } else {
+        refuse(error_response)
+    }
+}
+
+/// Resolves the placeholders of a request and sends it. Retries if the upstream rejects the token.
 async fn exchange(
     state: &Arc<AgentState>,
     endpoint: &ProxyTarget,
@@ -261,49 +301,40 @@ async fn exchange(
     body: RequestBody,
     record: &mut CallRecord,
 ) -> Result<Response<Body>, ErrorResponse> {
+    // Only requests to endpoints without a credential come with their own connection.
     if connection.is_none() {
         lease::check(&state.client.snapshot())?;
+        require_tls(endpoint, &scheme)?;
     }
-    let is_plain = scheme == Scheme::HTTP;
-    if is_plain && connection.is_none() && !endpoint.is_loopback() {
-        let text =
-            format!("a credential is bound to {endpoint}, which is only sent with TLS: use https");
-        return Err(ErrorResponse::new(
-            StatusCode::FORBIDDEN,
-            "plain-text",
-            text,
-        ));
-    }
-    // The upstream gets the program's version of HTTP, if it has that.
-    let protocol = match head.version {
-        Version::HTTP_2 if is_plain || is_grpc(&head.headers) => Protocol::Http2,
-        Version::HTTP_2 => Protocol::Negotiated,
-        _ => Protocol::Http1,
-    };
+
+    let protocol = upstream_protocol(head, &scheme);
     let mut exchange = Exchange::begin(state, head, record, None);
-    let mut outgoing = outgoing(endpoint, scheme, head)?;
+    let mut outgoing = outgoing_head(endpoint, scheme, head)?;
     if github::has_several_installations(&state.client.snapshot(), endpoint) {
         Box::pin(github::choose_installation(state, endpoint, &mut outgoing)).await;
     }
 
     let reading = OriginalRequest::read(state, endpoint, outgoing, body);
     let original = exchange.in_time(reading).await??;
-    let failed = |failure: &UpstreamFailure| {
-        let (status, reason) = UNREACHABLE;
-        ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
-    };
+
     let lacks_token = |snapshot: &Snapshot| {
         let mut bound = snapshot.credentials();
         let is_bound = |c: Credential<'_>| c.endpoint(&endpoint.host, endpoint.port).is_some();
         bound.any(|c| is_expected(c.token()) && is_bound(c) && original.names(c))
     };
     exchange.wait_for_token(lacks_token).await;
+
+    let failed = |failure: &UpstreamFailure| {
+        let (status, reason) = UNREACHABLE;
+        ErrorResponse::new(status, reason, format!("{endpoint}: {failure}"))
+    };
     loop {
         let snapshot = state.client.snapshot();
         let resolved = original.resolve(&snapshot, endpoint)?;
         if resolved.any {
             state.metrics.resolved.inc();
         }
+
         let attempt = Attempt {
             request: resolved.request,
             protocol,
@@ -319,116 +350,28 @@ async fn exchange(
     }
 }
 
-/// The head of the request to an endpoint, still with its placeholders.
-fn outgoing(
-    endpoint: &ProxyTarget,
-    scheme: Scheme,
-    head: &Parts,
-) -> Result<Request<()>, ErrorResponse> {
-    let mut outgoing = Request::from_parts(head.clone(), ());
-    outgoing.extensions_mut().remove::<Arc<Slot>>();
-    *outgoing.version_mut() = Version::HTTP_11;
-    let headers = outgoing.headers_mut();
-    strip::hop_by_hop(headers);
-    strip::for_agent(headers);
-    // `Host` keeps the program's spelling, but never names another endpoint.
-    let is_own = |host: &&HeaderValue| authority(host).is_some_and(|a| endpoint.is(&a, &scheme));
-    match head.headers.get(HOST).filter(is_own) {
-        Some(host) if head.version != Version::HTTP_2 => headers.insert(HOST, host.clone()),
-        _ => headers.remove(HOST),
-    };
-    if head.version == Version::HTTP_2 {
-        join_cookies(headers);
+/// Refuses to send a credential to another machine without encryption.
+fn require_tls(endpoint: &ProxyTarget, scheme: &Scheme) -> Result<(), ErrorResponse> {
+    if *scheme == Scheme::HTTP && !endpoint.is_loopback() {
+        let text = format!(
+            "a credential is bound to {endpoint}, and credentials are only sent with TLS: \
+             use https"
+        );
+        return Err(ErrorResponse::new(
+            StatusCode::FORBIDDEN,
+            "plain-text",
+            text,
+        ));
     }
-    let named = endpoint.to_string();
-    let default_port = format!(":{}", default_port(&scheme));
-    let path = head.uri.path_and_query().cloned();
-    *outgoing.uri_mut() = Uri::builder()
-        .scheme(scheme)
-        .authority(named.strip_suffix(&default_port).unwrap_or(&named))
-        .path_and_query(path.unwrap_or_else(|| PathAndQuery::from_static("/")))
-        .build()
-        .map_err(|_| bad("the URL is invalid"))?;
-    Ok(outgoing)
+    Ok(())
 }
 
-/// HTTP/2 may split `Cookie`, and HTTP/1.1 may not
-/// ([RFC 9113 §8.2.3](https://www.rfc-editor.org/rfc/rfc9113#section-8.2.3)).
-fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<_> = headers
-        .get_all(COOKIE)
-        .iter()
-        .map(|c| c.as_bytes())
-        .collect();
-    if cookies.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
-    {
-        headers.insert(COOKIE, joined);
+/// Uses the program's version of HTTP if the upstream supports it.
+fn upstream_protocol(head: &Parts, scheme: &Scheme) -> Protocol {
+    match head.version {
+        // Without TLS there is no ALPN to negotiate with, and gRPC requires HTTP/2.
+        Version::HTTP_2 if *scheme == Scheme::HTTP || is_grpc(&head.headers) => Protocol::Http2,
+        Version::HTTP_2 => Protocol::Negotiated,
+        _ => Protocol::Http1,
     }
-}
-
-fn authority(host: &HeaderValue) -> Option<Authority> {
-    host.to_str()
-        .ok()
-        .filter(|host| !host.contains('@'))?
-        .parse()
-        .ok()
-}
-
-fn unconnected(state: &AgentState, endpoint: &ProxyTarget, error: &NoConnection) -> ErrorResponse {
-    if let NoConnection::Local(_) = error {
-        state
-            .hints
-            .record_blocked(endpoint, BlockedBy::LocalAddress);
-    }
-
-    let (status, reason) = match error {
-        NoConnection::Unreachable(_) => UNREACHABLE,
-        NoConnection::Unlisted => return unbound(state, endpoint),
-        NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
-    };
-    ErrorResponse::new(status, reason, format!("{endpoint}: {error}"))
-}
-
-fn unbound(state: &AgentState, endpoint: &ProxyTarget) -> ErrorResponse {
-    state.hints.record_blocked(endpoint, BlockedBy::AgentHosts);
-
-    let text = format!(
-        "no credential is bound to {endpoint}, and the settings forbid other destinations; --allow-host allows one"
-    );
-    ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text)
-}
-
-fn bad(text: &str) -> ErrorResponse {
-    ErrorResponse::new(StatusCode::BAD_REQUEST, "bad-request", text)
-}
-
-/// An error response in a general format, since the caller's SDK is unknown.
-pub(crate) fn refuse(error_response: &ErrorResponse) -> Response<Body> {
-    let mut body = json!({"error": error_response.reason, "message": error_response.message});
-    error_response.describe(&mut body);
-    let mut response = json_response(error_response.status, &body);
-    error_response.mark(response.headers_mut());
-    response
-}
-
-/// An error as the [status](https://grpc.io/docs/guides/status-codes/) of a gRPC call. Clients show no other text.
-fn refuse_grpc(error_response: &ErrorResponse) -> Response<Body> {
-    let code = match error_response.status.as_u16() {
-        403 => 7,
-        408 | 504 => 4,
-        413 => 8,
-        400..500 => 3,
-        _ => 14,
-    };
-    let escaped = const { &CONTROLS.add(b'%') };
-    let message = utf8_percent_encode(&error_response.message, escaped).to_string();
-    let mut response = Response::new(body::empty());
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    error_response.mark(headers);
-    headers.insert("grpc-status", HeaderValue::from(code));
-    let message = message.parse().expect("it has only printable ASCII");
-    headers.insert("grpc-message", message);
-    response
 }

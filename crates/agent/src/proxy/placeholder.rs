@@ -69,17 +69,16 @@ impl OriginalRequest {
                 .with_newest_values();
             as_bearer(&resolver, head.headers_mut());
             let signature = Signature::take(&resolver, &mut head)?;
-            let checks_bodies = snapshot.credentials().any(|credential| {
-                credential.access().is_some_and(|policy| {
-                    !policy.models.is_empty() || read_code::needs_body(policy, head.uri().path())
-                }) && credential.endpoint(&endpoint.host, endpoint.port).is_some()
-            });
+            let checks_bodies = rules_need_body(&snapshot, endpoint, head.uri().path());
             (
                 signature,
                 BodyRewrite::of(&resolver, head.headers()),
                 checks_bodies,
             )
         };
+
+        // Rewriting anywhere and signing cannot work without the complete body. For rules and token
+        // fields, the body is buffered only if it is within the limit.
         let is_needed = matches!(rewrite, Some(BodyRewrite::Anywhere(_)))
             || signature
                 .as_ref()
@@ -87,22 +86,28 @@ impl OriginalRequest {
         let is_checked = checks_bodies
             && head.method() == Method::POST
             && !head.headers().contains_key(CONTENT_ENCODING);
+
         let limits = &state.limits;
         let (body, whole) = if is_needed || is_checked || rewrite.is_some() {
             let mut body = OutgoingBody::of(body, limits.body_max);
-            let whole = body.whole().await.map_err(|error| unread(&error))?;
+            let whole = body
+                .whole()
+                .await
+                .map_err(|error| unreadable_body(&error))?;
             (body, whole)
         } else {
             (OutgoingBody::of(body, limits.replay_max), None)
         };
         if is_needed && whole.is_none() {
-            return Err(unread(&BodyError::TooLarge(limits.body_max)));
+            return Err(unreadable_body(&BodyError::TooLarge(limits.body_max)));
         }
-        let json = whole
-            .as_ref()
-            .filter(|_| is_checked && !is_form(head.headers()));
+
+        let members = match &whole {
+            Some(json) if is_checked && !is_form(head.headers()) => JsonObject::parse(json).ok(),
+            _ => None,
+        };
         Ok(Self {
-            members: json.and_then(|json| JsonObject::parse(json).ok()),
+            members,
             head,
             signature,
             body,
@@ -148,18 +153,21 @@ impl OriginalRequest {
         let resolver = snapshot
             .resolver(&endpoint.host, endpoint.port, target)?
             .with_newest_values();
+
         let signature = self.signature.as_ref();
         let keys = signature.map(|signature| signature.keys(snapshot, resolver.clone()));
         let keys = keys.transpose()?;
+
         let mut head = self.head.clone();
         let refused = |error| refusal(snapshot, error);
-        let mut any = headers(snapshot, &resolver, head.headers_mut())? || keys.is_some();
+        let mut any = resolve_headers(snapshot, &resolver, head.headers_mut())? || keys.is_some();
         if let Some(resolved) = resolver.target(target).map_err(refused)? {
             any = true;
             let mut url = head.uri().clone().into_parts();
             url.path_and_query = Some(resolved.expose().try_into().map_err(|_| unfit())?);
             *head.uri_mut() = Uri::from_parts(url).map_err(|_| unfit())?;
         }
+
         let rewritten = match (&self.rewrite, &self.whole) {
             (Some(rewrite), Some(whole)) => rewrite.resolve(&resolver, whole).map_err(refused)?,
             _ => None,
@@ -167,18 +175,22 @@ impl OriginalRequest {
         any |= rewritten.is_some();
         let body = rewritten.clone().map(full).or_else(|| self.body.take());
         let mut request = head.map(|()| body.unwrap_or_else(body::empty));
+
         let mut secrets = resolver.into_released();
         let is_sent = |credential: &Credential<'_>| {
             let mut variables = credential.variables().iter();
             variables.any(|variable| secrets.iter().any(|(key, _)| *key == variable.key))
         };
         let mut credentials: Vec<_> = snapshot.credentials().filter(is_sent).collect();
+
+        // Signing comes last, because the signature covers the resolved request.
         if let Some((signature, keys)) = signature.zip(keys) {
             let whole = rewritten.as_deref().or(self.whole.as_deref());
             request = signature.renew(&keys, request, whole)?;
             credentials.push(keys.credential);
             secrets.extend(keys.session_token);
         }
+
         let tokens = credentials.into_iter().map(|credential| {
             let binding = credential.endpoint(&endpoint.host, endpoint.port);
             SentToken::Placeholder(credential, binding.map_or(&[], |b| &b.refused_statuses))
@@ -217,7 +229,18 @@ impl BodyRewrite {
     }
 }
 
-/// `glab` and python-gitlab send a token in `PRIVATE-TOKEN`. GitLab takes each kind as a bearer token, where its profile puts it.
+/// Whether a credential that is bound to `endpoint` has rules that inspect the request body.
+fn rules_need_body(snapshot: &Snapshot, endpoint: &ProxyTarget, path: &str) -> bool {
+    snapshot.credentials().any(|credential| {
+        let inspects_body = credential
+            .access()
+            .is_some_and(|policy| !policy.models.is_empty() || read_code::needs_body(policy, path));
+        inspects_body && credential.endpoint(&endpoint.host, endpoint.port).is_some()
+    })
+}
+
+/// Moves a placeholder from `PRIVATE-TOKEN`, where `glab` and python-gitlab send it, to
+/// `Authorization`, where the profile allows it. GitLab accepts every kind of token there.
 fn as_bearer(resolver: &Resolver<'_>, headers: &mut HeaderMap) {
     const PRIVATE: &str = "private-token";
     if let Some(value) = headers.get(PRIVATE).map(HeaderValue::as_bytes)
@@ -246,7 +269,8 @@ fn target(head: &Request<()>) -> &str {
         .map_or("/", PathAndQuery::as_str)
 }
 
-fn headers(
+/// Resolves the placeholders in header values, and returns whether there were any.
+fn resolve_headers(
     snapshot: &Snapshot,
     resolver: &Resolver<'_>,
     headers: &mut HeaderMap,
@@ -255,6 +279,7 @@ fn headers(
     for name in headers.keys() {
         resolver.verbatim(name.as_str().as_bytes())?;
     }
+
     for (name, value) in headers.iter_mut() {
         let resolved = resolver.header(name.as_str(), value.as_bytes());
         if let Some(resolved) = resolved.map_err(|error| refusal(snapshot, error))? {
@@ -273,10 +298,12 @@ fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse {
     };
     let has_variable = |c: &Credential<'_>| c.variables().iter().any(|v| v.key == *key);
     let credential = snapshot.credentials().find(has_variable);
+
     if let ResolveError::Unresolved { .. } = error {
         let login = credential.and_then(Credential::login_required);
         return login.map_or_else(|| error.into(), ErrorResponse::login_required);
     }
+
     let hint = credential.map_or_else(
         || "its provider is not attached".to_owned(),
         hints::endpoints,
@@ -299,8 +326,8 @@ fn unfit() -> ErrorResponse {
     ErrorResponse::new(StatusCode::INTERNAL_SERVER_ERROR, "credential_unfit", text)
 }
 
-fn unread(unread: &BodyError) -> ErrorResponse {
-    let status = match unread {
+fn unreadable_body(error: &BodyError) -> ErrorResponse {
+    let status = match error {
         BodyError::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
         BodyError::OverQuota => StatusCode::TOO_MANY_REQUESTS,
         BodyError::Broken(_) => StatusCode::BAD_REQUEST,
@@ -308,6 +335,6 @@ fn unread(unread: &BodyError) -> ErrorResponse {
     ErrorResponse::new(
         status,
         "unreadable-body",
-        format!("the body cannot be read: {unread}"),
+        format!("the body cannot be read: {error}"),
     )
 }

@@ -47,7 +47,10 @@ impl FieldFormat {
         let mut fields = self.fields(body);
         fields.retain(|(name, _)| names.contains(name.as_str()));
         fields.sort_by_key(|(_, value)| value.as_ptr());
-        let (mut out, mut copied) = (Vec::new(), 0);
+
+        // Each value is a slice of `body`, so its address gives its offset.
+        let mut out = Vec::new();
+        let mut copied = 0;
         for (name, value) in fields {
             let Some(secret) = resolver.field(&name, &self.decode(value))? else {
                 continue;
@@ -57,6 +60,7 @@ impl FieldFormat {
             self.encode(secret.expose(), &mut out);
             copied = begin + value.len();
         }
+
         Ok((copied > 0).then(|| [&out, &body[copied..]].concat()))
     }
 
@@ -111,7 +115,7 @@ impl FieldFormat {
     }
 }
 
-/// Name and value of a part that is no file ([RFC 7578 §4.2](https://www.rfc-editor.org/rfc/rfc7578#section-4.2)).
+/// Name and value of a part that is not a file ([RFC 7578 §4.2](https://www.rfc-editor.org/rfc/rfc7578#section-4.2)).
 fn part(part: &[u8]) -> Option<(String, &[u8])> {
     let end = memmem::find(part, b"\r\n\r\n")?;
     let mut lines = std::str::from_utf8(&part[..end]).ok()?.lines();
@@ -120,6 +124,7 @@ fn part(part: &[u8]) -> Option<(String, &[u8])> {
         name.eq_ignore_ascii_case("content-disposition")
             .then_some(value)
     })?;
+
     let name = parameter(disposition, "name")?;
     let value = part[end + 4..].strip_suffix(b"\r\n")?;
     parameter(disposition, "filename")

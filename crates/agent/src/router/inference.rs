@@ -7,7 +7,7 @@ use evermint_client::{Route, Snapshot};
 use evermint_metrics::Counted;
 use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
-use http::{HeaderValue, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 
 use crate::access::Content;
 use crate::error_response::ErrorResponse;
@@ -34,17 +34,21 @@ pub(crate) async fn serve(
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
     let mut record = CallRecord::begin(state.recorder.as_ref(), &head.method);
+
     let (prefixed, path) = route::prefix(head.uri.path());
     let path = AzureCall::of(path).map_or(path, |call| call.path);
-    let named = head.headers.get(route::HEADER).map(HeaderValue::as_bytes);
-    let named = named
-        .map(String::from_utf8_lossy)
+    // A program can name the route in a header or in the path. The header takes precedence.
+    let route_name = head
+        .headers
+        .get(route::HEADER)
+        .map(|name| String::from_utf8_lossy(name.as_bytes()))
         .or(prefixed.map(Into::into));
-    let call = RoutableCall::of(&head.method, path);
-    let other = || RoutableCall::other(&head.method, path, &head.headers);
-    let call = call.or_else(other);
+
+    let pass_through = || RoutableCall::other(&head.method, path, &head.headers);
+    let call = RoutableCall::of(&head.method, path).or_else(pass_through);
     let dialect = Dialect::of(call.as_ref(), path, &head.headers);
-    let answered = match resolve(state, call, other, dialect) {
+
+    let outcome = match resolve(state, call, pass_through, dialect) {
         Resolved::Answer(answer) => answer,
         Resolved::Unknown => Err(ErrorResponse::new(
             StatusCode::NOT_FOUND,
@@ -55,10 +59,10 @@ pub(crate) async fn serve(
             ),
         )),
         Resolved::Routed(call) => {
-            Box::pin(pass(
+            Box::pin(forward(
                 state,
                 &call,
-                named.as_deref(),
+                route_name.as_deref(),
                 &head,
                 body,
                 &mut record,
@@ -66,17 +70,11 @@ pub(crate) async fn serve(
             .await
         }
     };
-    let response = answered.unwrap_or_else(|error_response| {
-        state.metrics.refused.inc();
-        let snapshot = state.client.snapshot();
-        tracing::warn!(
-            { names::SANDBOX } = state.quota.as_ref().map(|_| snapshot.sandbox_name()),
-            { names::REASON } = error_response.reason,
-            { names::CAUSE } = error_response.message,
-            "inference call failed"
-        );
+    let response = outcome.unwrap_or_else(|error_response| {
+        report_failure(state, &error_response);
         error_response.response(dialect)
     });
+
     if !record.has_host() {
         record.set_host(OWN_HOSTS[0], None);
         record.set_path(head.uri.path(), &[]);
@@ -84,7 +82,20 @@ pub(crate) async fn serve(
     record.end_with(response)
 }
 
-/// Who answers a request.
+/// Counts and logs a call to which the agent responds with an error of its own.
+fn report_failure(state: &AgentState, error_response: &ErrorResponse) {
+    state.metrics.refused.inc();
+
+    let snapshot = state.client.snapshot();
+    tracing::warn!(
+        { names::SANDBOX } = state.quota.as_ref().map(|_| snapshot.sandbox_name()),
+        { names::REASON } = error_response.reason,
+        { names::CAUSE } = error_response.message,
+        "inference call failed"
+    );
+}
+
+/// Who responds to a request.
 enum Resolved {
     /// The agent itself.
     Answer(Outcome),
@@ -93,17 +104,19 @@ enum Resolved {
     Unknown,
 }
 
-/// `other` returns the request as a call that is only passed on.
+/// Decides who responds to a call. `pass_through` returns the request as a call that is forwarded
+/// without being rewritten.
 fn resolve(
     state: &AgentState,
     call: Option<RoutableCall>,
-    other: impl Fn() -> Option<RoutableCall>,
+    pass_through: impl Fn() -> Option<RoutableCall>,
     dialect: Dialect,
 ) -> Resolved {
     let snapshot = state.client.snapshot();
     if let Err(ended) = lease::check(&snapshot) {
         return Resolved::Answer(Err(ended));
     }
+
     let is_served = |protocol: &str| snapshot.routes().any(|r| route::serves(r, protocol));
     let call = match call {
         Some(RoutableCall::Models) => {
@@ -111,29 +124,31 @@ fn resolve(
         }
         Some(RoutableCall::Model(name)) => match models::one(&snapshot, &name, dialect) {
             Some(answer) => return Resolved::Answer(Ok(answer)),
-            None if is_served("model_discovery") || !snapshot.is_ready() => other(),
+            None if is_served("model_discovery") || !snapshot.is_ready() => pass_through(),
             None => return Resolved::Answer(Err(models::unknown(&snapshot, &name))),
         },
         // Without a route for them, moderations keep their own model.
-        Some(RoutableCall::OpenAi("moderations")) if !is_served("openai_moderations") => other(),
+        Some(RoutableCall::OpenAi("moderations")) if !is_served("openai_moderations") => {
+            pass_through()
+        }
         call => call,
     };
     call.map_or(Resolved::Unknown, Resolved::Routed)
 }
 
-/// Reads the call, selects its route, and sends it until an outcome counts.
-async fn pass(
+/// Reads the call, selects its route, and makes attempts until one has a final outcome.
+async fn forward(
     state: &Arc<AgentState>,
     call: &RoutableCall,
-    named: Option<&str>,
+    route_name: Option<&str>,
     head: &Parts,
     body: RequestBody,
     record: &mut CallRecord,
 ) -> Outcome {
-    // The model is not known yet, so any route may be the one.
+    // The model is not known until the body has been read, so the call may still take any route.
     let (timeout, may_repeat) = {
         let snapshot = state.client.snapshot();
-        let route = route::choose(&snapshot, named, call, None);
+        let route = route::choose(&snapshot, route_name, call, None);
         let has_fallback = snapshot.routes().any(|r| r.fallback_base_url().is_some());
         let is_other = matches!(call, RoutableCall::Other { .. });
         (
@@ -147,30 +162,48 @@ async fn pass(
         let limits = TimeLimits::begin(&state.limits, timeout);
         limits.read_body(std::pin::pin!(content)).await??
     };
-    let call = RoutedCall::new(call, head, named, &content);
+
+    let call = RoutedCall::new(call, head, route_name, &content);
     let (mut attempts, timeout) = {
         let snapshot = state.client.snapshot();
-        let route = route::choose(&snapshot, named, call.call, call.model.as_deref())?;
+        let route = route::choose(&snapshot, route_name, call.call, call.model.as_deref())?;
         let attempts = Attempts::new(&state.working_attempts, &snapshot, route, &call);
         (attempts, route.timeout())
     };
+
     loop {
         let exchange = Exchange::begin(state, head, record, timeout);
-        let (attempt, reads_errors) = (&attempts.current, attempts.reads_errors());
-        let outcome = send(state, exchange, &call, attempt, reads_errors, &mut content).await;
+
+        let encoding = if attempts.reads_errors() {
+            ResponseEncoding::Uncompressed
+        } else {
+            ResponseEncoding::AsRequested
+        };
+        let attempt = &attempts.current;
+
+        let outcome = send(state, exchange, &call, attempt, encoding, &mut content).await;
         if let Some(outcome) = attempts.judge(outcome, content.is_left()).await {
             return outcome;
         }
     }
 }
 
-/// Makes one attempt, and repeats it if the upstream rejects the token.
+/// Whether the upstream may compress its response.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ResponseEncoding {
+    /// The program's `Accept-Encoding` decides.
+    AsRequested,
+    /// The agent may have to read an error message to choose the next attempt.
+    Uncompressed,
+}
+
+/// Makes one attempt, and retries it if the upstream rejects the token.
 async fn send(
     state: &AgentState,
     mut exchange: Exchange<'_>,
     call: &RoutedCall<'_>,
     attempt: &Attempt,
-    reads_errors: bool,
+    encoding: ResponseEncoding,
     content: &mut CallBody,
 ) -> Outcome {
     let lacks_token = |snapshot: &Snapshot| {
@@ -178,13 +211,15 @@ async fn send(
         route.is_some_and(|route| is_expected(route.token()))
     };
     exchange.wait_for_token(lacks_token).await;
+
     loop {
         let snapshot = state.client.snapshot();
         let route = route::choose(&snapshot, Some(&attempt.route), call.call, None)?;
         let mut request = call.request(route, attempt, content)?;
-        if reads_errors {
+        if encoding == ResponseEncoding::Uncompressed {
             request.headers_mut().remove(ACCEPT_ENCODING);
         }
+
         let known = Content {
             members: content.members(),
             is_routed: !matches!(call.call, RoutableCall::Other { .. }),

@@ -212,7 +212,10 @@ impl<'a> RoutedCall<'a> {
                 (*streamed, Some(full(members.to_vec())))
             }
             CallBody::Raw(outgoing) => {
-                let streamed = matches!(self.call, RoutableCall::Generate { action, .. } if action.starts_with("stream"));
+                let streamed = match self.call {
+                    RoutableCall::Generate { action, .. } => action.starts_with("stream"),
+                    _ => false,
+                };
                 (streamed, outgoing.take())
             }
         };

@@ -25,12 +25,14 @@ use crate::names;
 use crate::placeholder::Placeholders;
 use crate::state::{ClientState, ReaderNotifications};
 
-/// Connects the state machines of this crate with network and clock.
+/// Runs this crate's state machines against the network and the clock. [`Endpoints`] chooses the
+/// replica, [`Scheduler`] chooses between streaming and polling, and [`NewestBundle`] rejects
+/// bundles that are older than one seen before.
 pub(crate) struct Driver {
     pub(crate) sandbox: String,
     pub(crate) workspace: String,
     pub(crate) enforcement: Enforcement,
-    /// The token, if it is replaced after its expiry, which then ends nothing.
+    /// The sandbox token, if it can be replaced. Its expiry then does not drop the bundle.
     pub(crate) replaceable: Option<Arc<CurrentToken>>,
     pub(crate) max_staleness: Duration,
     pub(crate) clock: Arc<dyn Clock>,
@@ -48,25 +50,26 @@ pub(crate) struct Driver {
     pub(crate) next_failback: Instant,
     /// The endpoint that sent the last update; `None` before the first update and during an outage.
     pub(crate) active_endpoint: Option<EndpointAddress>,
-    /// The current outage was logged.
+    /// Whether the current outage has been logged as a warning.
     pub(crate) reported: bool,
-    /// A refusal of the login since the last update. It ends the access unless another endpoint serves.
+    /// Why an endpoint rejected the credentials since the last update. The bundle is dropped unless
+    /// another endpoint accepts them.
     pub(crate) refused_login: Option<String>,
 }
 
 impl Driver {
     /// Runs until the task is aborted.
     pub(crate) async fn run(mut self) {
-        self.resolved();
+        self.update_addresses();
         loop {
             if self.addresses.has_changed().unwrap_or(false) {
-                self.resolved();
+                self.update_addresses();
             }
             self.fail_back().await;
-            match (
-                self.endpoints.pick(self.now()),
-                self.scheduler.step(self.now()),
-            ) {
+
+            let selection = self.endpoints.pick(self.now());
+            let step = self.scheduler.step(self.now());
+            match (selection, step) {
                 (Selection::NoAddress, _) => self.wait_for_address().await,
                 (Selection::Wait(delay), _) => self.wait_for_backoff(delay).await,
                 (Selection::Use(_), SchedulerStep::Pause(delay)) => sleep(delay).await,
@@ -76,16 +79,17 @@ impl Driver {
         }
     }
 
-    /// Returns to the preferred endpoint if it answers. Returns whether it did.
+    /// Switches back to the preferred endpoint if it responds. Returns whether it did.
     async fn fail_back(&mut self) -> bool {
         if Instant::now() < self.next_failback {
             return false;
         }
         self.next_failback = Instant::now() + self.connections.timing.failback;
+
         let Some(target) = self.endpoints.better(self.now()) else {
             return false;
         };
-        match self.ask(target).await {
+        match self.fetch(target).await {
             Ok(()) => {
                 self.state.counters.calls_answered.inc();
                 self.state.counters.failbacks.inc();
@@ -95,10 +99,10 @@ impl Driver {
             Err(failure) => {
                 self.state.counters.calls_failed.inc();
                 tracing::debug!(
-                                { names::ENDPOINT } = self.name(target),
-                                { names::CAUSE } = %failure.kind,
-                "preferred endpoint is still not available"
-                            );
+                    { names::ENDPOINT } = self.name(target),
+                    { names::CAUSE } = %failure.kind,
+                    "preferred endpoint is still not available"
+                );
                 let now = self.now();
                 self.endpoints.failed(target, now, None, failure.pushback);
                 false
@@ -107,7 +111,7 @@ impl Driver {
     }
 
     /// Requests the bundle once and stores the response.
-    async fn ask(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
+    async fn fetch(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
         let request = v1::GetBundleRequest {
             sandbox: self.sandbox.clone(),
             workspace: self.workspace.clone(),
@@ -115,31 +119,38 @@ impl Driver {
             ..v1::GetBundleRequest::default()
         };
         let (sent, answer) = self.connections.call(target, request).await?;
+
         let update = ReceivedUpdate::answer(answer, self.enforcement);
         let update = update.ok_or_else(|| CallFailure::transient(RejectedUpdate::NoBundle))?;
         self.update(target, update, Some(sent))
     }
 
+    /// Makes a single request, and records its outcome for the endpoint and the scheduler.
     async fn call(&mut self, target: EndpointAddress) {
-        match self.ask(target).await {
+        match self.fetch(target).await {
             Ok(()) => {
                 self.state.counters.calls_answered.inc();
                 self.endpoints.succeeded(target);
-                let polled = self.scheduler.is_polling();
+
+                let was_polling = self.scheduler.is_polling();
                 self.scheduler.answered(self.now());
-                if self.scheduler.is_polling() && !polled {
+                if self.scheduler.is_polling() && !was_polling {
                     self.state.counters.fallbacks_to_polling.inc();
-                    tracing::warn!("a proxy cuts streams; polling instead for a while");
+                    tracing::warn!(
+                        "streams keep closing early, probably because of a proxy; polling \
+                         instead for a while"
+                    );
                 }
             }
             Err(failure) => {
                 self.state.counters.calls_failed.inc();
                 self.scheduler.unanswered();
-                self.leave(target, failure);
+                self.on_endpoint_failure(target, failure);
             }
         }
     }
 
+    /// Opens a stream, and publishes its updates until it closes.
     async fn watch(&mut self, target: EndpointAddress) {
         let request = v1::WatchBundleRequest {
             sandbox: self.sandbox.clone(),
@@ -147,43 +158,55 @@ impl Driver {
             min_generation: self.cache.newest_generation().0,
             known_revision: self.cache.revision().to_owned(),
         };
-        let begun = self.connections.watch(target, request).await;
-        let began = Instant::now();
-        let failure = match begun {
+        let opened = self.connections.watch(target, request).await;
+        let opened_at = Instant::now();
+
+        let failure = match opened {
             Ok((sent, first, stream)) => {
                 let update = ReceivedUpdate::message(first, self.enforcement);
                 match self.update(target, update, Some(sent)) {
                     Ok(()) => match self.follow(target, stream).await {
                         Some(failure) => failure,
-                        None => return self.scheduler.ended(began.elapsed()),
+                        None => return self.scheduler.ended(opened_at.elapsed()),
                     },
                     Err(failure) => failure,
                 }
             }
             Err(failure) => failure,
         };
-        let lived = began.elapsed();
-        let suspicious = match failure.kind {
+
+        self.on_stream_failure(target, failure, opened_at.elapsed());
+    }
+
+    /// Decides whether a stream that failed after `lifetime` counts against its endpoint.
+    fn on_stream_failure(
+        &mut self,
+        target: EndpointAddress,
+        failure: CallFailure,
+        lifetime: Duration,
+    ) {
+        let suspects_proxy = match failure.kind {
             CallFailureKind::Cut(_) | CallFailureKind::Silent(_) => {
                 self.state.counters.streams_cut.inc();
-                self.scheduler.cut(lived)
+                self.scheduler.cut(lifetime)
             }
             CallFailureKind::Transient(_)
             | CallFailureKind::Refused(_)
             | CallFailureKind::SandboxNotFound(_) => {
-                self.scheduler.ended(lived);
+                self.scheduler.ended(lifetime);
                 false
             }
         };
-        if suspicious && matches!(failure.kind, CallFailureKind::Cut(_)) {
-            // Either the stream or the endpoint failed: the next call to the endpoint shows which.
+
+        if suspects_proxy && matches!(failure.kind, CallFailureKind::Cut(_)) {
+            // Either a proxy cut the stream or the endpoint failed. The next call shows which.
             tracing::debug!(
-                        { names::ENDPOINT } = self.name(target),
-                        { names::CAUSE } = %failure.kind,
-            "stream ended early"
-                    );
+                { names::ENDPOINT } = self.name(target),
+                { names::CAUSE } = %failure.kind,
+                "stream ended early"
+            );
         } else {
-            self.leave(target, failure);
+            self.on_endpoint_failure(target, failure);
         }
     }
 
@@ -196,6 +219,7 @@ impl Driver {
     ) -> Option<CallFailure> {
         self.state.counters.streams_begun.inc();
         self.endpoints.serves(target);
+
         let silence = self.connections.timing.silence;
         let mut arrival = Instant::now();
         loop {
@@ -209,6 +233,7 @@ impl Driver {
                     continue;
                 }
             };
+
             let message = match message {
                 Ok(message) => message,
                 Err(failure) if matches!(failure.kind, CallFailureKind::Silent(_)) => {
@@ -219,6 +244,7 @@ impl Driver {
                 Err(failure) => return Some(failure),
             };
             arrival = Instant::now();
+
             let update = ReceivedUpdate::message(message, self.enforcement);
             if let Err(failure) = self.update(target, update, None) {
                 return Some(failure);
@@ -242,47 +268,58 @@ impl Driver {
         if update.content.is_none() {
             self.state.counters.heartbeats.inc();
         }
+
         let change = self.cache.update(update, arrival).map_err(|rejected| {
             if let RejectedUpdate::Older(_) = rejected {
                 self.state.counters.older_refused.inc();
             }
             CallFailure::transient(rejected)
         })?;
+
         self.refused_login = None;
         if self.active_endpoint != Some(target) {
-            if self.active_endpoint.is_some() {
-                self.state.counters.failovers.inc();
-            }
-            tracing::info!(
-                { names::ENDPOINT } = self.name(target),
-                "connected to endpoint"
-            );
-            self.active_endpoint = Some(target);
-            self.reported = false;
-            let channel = self.connections.channel(target)?;
-            self.state
-                .active_endpoint
-                .store(Some(Arc::new(ActiveEndpoint {
-                    channel,
-                    source: self.connections.source.clone(),
-                    sandbox: self.sandbox.clone(),
-                    workspace: self.workspace.clone(),
-                    bound: self.connections.timing.attempt,
-                })));
+            self.switch_to(target)?;
         }
         self.publish(change, None);
         Ok(())
     }
 
+    /// Makes `target` the active endpoint, and shares its channel with the rest of the client.
+    fn switch_to(&mut self, target: EndpointAddress) -> Result<(), CallFailure> {
+        if self.active_endpoint.is_some() {
+            self.state.counters.failovers.inc();
+        }
+        tracing::info!(
+            { names::ENDPOINT } = self.name(target),
+            "connected to endpoint"
+        );
+
+        self.active_endpoint = Some(target);
+        self.reported = false;
+
+        let channel = self.connections.channel(target)?;
+        let active = ActiveEndpoint {
+            channel,
+            source: self.connections.source.clone(),
+            sandbox: self.sandbox.clone(),
+            workspace: self.workspace.clone(),
+            bound: self.connections.timing.attempt,
+        };
+        self.state.active_endpoint.store(Some(Arc::new(active)));
+        Ok(())
+    }
+
     /// Publishes a new snapshot, and notifies subscribers if the content changed.
     fn publish(&mut self, change: CacheChange, end: Option<&str>) {
+        let has_changed = change == CacheChange::Changed;
         let held = self.cache.held().cloned();
-        if change == CacheChange::Changed {
+        if has_changed {
             self.placeholders = Arc::new(match &held {
                 Some(held) => held.content.placeholders(&self.placeholders),
                 None => self.placeholders.revoked(),
             });
         }
+
         let mut snapshot = Snapshot::new(
             held,
             Arc::clone(&self.placeholders),
@@ -296,7 +333,8 @@ impl Driver {
                 .allowed_hosts
                 .clone_from(&self.state.snapshot().allowed_hosts);
         }
-        if change == CacheChange::Changed {
+
+        if has_changed {
             tracing::info!(
                 { names::GENERATION } = snapshot.generation().map(|g| g.0),
                 { names::REVISION } = snapshot.revision(),
@@ -304,20 +342,22 @@ impl Driver {
             );
         }
         self.state.snapshot.store(Arc::new(snapshot));
-        if change == CacheChange::Changed {
+        if has_changed {
             self.state.counters.changes.inc();
             self.progress.send_modify(|progress| progress.version += 1);
         }
     }
 
     /// Records that an endpoint failed, so that another one is tried.
-    fn leave(&mut self, target: EndpointAddress, failure: CallFailure) {
-        let (endpoint, cause) = (self.name(target), &failure.kind);
+    fn on_endpoint_failure(&mut self, target: EndpointAddress, failure: CallFailure) {
+        let endpoint = self.name(target);
+        let cause = &failure.kind;
         if self.reported {
             tracing::debug!({ names::ENDPOINT } = endpoint, { names::CAUSE } = %cause, "endpoint failed");
         } else {
             tracing::warn!({ names::ENDPOINT } = endpoint, { names::CAUSE } = %cause, "endpoint failed");
         }
+
         if let Some(end) = failure.kind.end_of_access() {
             self.end_access(&end.message);
         } else if let Some(token) = &self.replaceable
@@ -327,20 +367,23 @@ impl Driver {
         } else if let Some(refusal) = failure.kind.refused_login() {
             self.refused_login = Some(refusal.message.clone());
         }
+
         let refusal = failure.kind.refusal().cloned();
         if let Some(refusal) = &refusal {
-            if let (Code::Unauthenticated, Some(source)) = (refusal.code, &self.connections.source)
+            if refusal.code == Code::Unauthenticated
+                && let Some(source) = &self.connections.source
             {
                 source.refused();
             }
             self.state.counters.refusals.inc();
         }
+
         let now = self.now();
         self.endpoints
             .failed(target, now, refusal, failure.pushback);
     }
 
-    /// Drops the bundle. The driver keeps asking: the sandbox may get a new login.
+    /// Drops the bundle. The driver keeps trying, because the sandbox may get new credentials.
     fn end_access(&mut self, cause: &str) {
         if self.cache.clear() {
             tracing::warn!({ names::CAUSE } = cause, "the sandbox's access has ended");
@@ -352,7 +395,7 @@ impl Driver {
     async fn wait_for_address(&mut self) {
         self.addresses_wanted.notify_waiters();
         if self.addresses.changed().await.is_ok() {
-            self.resolved();
+            self.update_addresses();
         }
     }
 
@@ -360,9 +403,11 @@ impl Driver {
     async fn wait_for_backoff(&mut self, delay: Duration) {
         self.state.counters.blackouts.inc();
         self.scheduler.unreachable();
+
         if let Some(cause) = self.refused_login.take() {
             self.end_access(&cause);
         }
+
         self.active_endpoint = None;
         if !self.reported {
             self.reported = true;
@@ -371,25 +416,28 @@ impl Driver {
                 "no endpoint is available"
             );
         }
+
         if let Some(refusal) = self.endpoints.refusal() {
             self.progress.send_modify(|progress| {
                 progress.refusals += 1;
                 progress.refusal = Some(refusal.clone());
             });
         }
+
         self.addresses_wanted.notify_waiters();
         tokio::select! {
             () = sleep(delay) => {}
-            Ok(()) = self.addresses.changed() => self.resolved(),
+            Ok(()) = self.addresses.changed() => self.update_addresses(),
         }
     }
 
-    /// Takes over the newest result of DNS.
-    fn resolved(&mut self) {
+    /// Applies the latest DNS results, and drops the channels to addresses that have disappeared.
+    fn update_addresses(&mut self) {
         let addresses = self.addresses.borrow_and_update().clone();
         for (url, addresses) in addresses.iter().enumerate() {
             self.endpoints.resolved(url, addresses);
         }
+
         let channels = &mut self.connections.channels;
         channels.retain(|target, _| self.endpoints.knows(*target));
     }

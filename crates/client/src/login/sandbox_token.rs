@@ -259,7 +259,8 @@ impl TokenRenewer {
                 self.write_at = Some(self.now() + self.jitter.backoff(BACKOFF_MAX));
                 self.log_once(
                     format!("{}: {error}", path.display()),
-    "cannot write the renewed sandbox token, keeping it in memory; make the directory of the file writable",
+                    "cannot write the renewed sandbox token, keeping it in memory; make the \
+                     directory of the file writable",
                 );
             }
         }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use evermint_core::attachment::Attachment;
 use evermint_core::bundle::{Inputs, RouteInput};
 use evermint_core::credential::{Credential, Verdict};
-use evermint_core::environment::{Environment, Problem, environment};
+use evermint_core::environment::{Environment, Problem, SecretPart, environment};
 use evermint_core::id::{CredentialId, CredentialKey, Position};
 use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
@@ -83,33 +83,41 @@ impl Fingerprint {
     }
 }
 
+const NO_VALUE_YET: &str = "there is no value yet";
 const NOT_CONNECTED: &str = "the user has not connected; `evermint connector link` creates a link";
-const GRANT_ENDED: &str = "the user's grant has ended; `evermint connector link` creates a link";
+const GRANT_ENDED: &str =
+    "the user's grant has expired or was revoked; `evermint connector link` creates a link";
 
 fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
+    let not_served = |verdict, cause| Some(NotServed { verdict, cause });
+
+    if credential.is_template() {
+        return not_served(Verdict::NeedsReauthorization, NOT_CONNECTED);
+    }
+    if credential.missing_grant(now).is_some() {
+        return not_served(Verdict::NeedsReauthorization, GRANT_ENDED);
+    }
+
+    // A connection is minted on demand. Reading it makes it due, so its token is on the way.
     let verdict = credential.verdict(now);
     let has_no_token = credential.value.iter().all(|value| value.is_expired(now));
-    let (verdict, cause) = match &credential.value {
-        _ if credential.is_template() => (Verdict::NeedsReauthorization, NOT_CONNECTED),
-        _ if credential.missing_grant(now).is_some() => {
-            (Verdict::NeedsReauthorization, GRANT_ENDED)
-        }
-        // Its reader has made it due.
-        _ if credential.is_connection() && has_no_token && verdict == Verdict::Fresh => {
-            (Verdict::Pending, "there is no value yet")
-        }
-        None => (verdict, "there is no value yet"),
+    let is_idle = credential.is_connection() && has_no_token && verdict == Verdict::Fresh;
+    if is_idle {
+        return not_served(Verdict::Pending, NO_VALUE_YET);
+    }
+
+    match &credential.value {
+        None => not_served(verdict, NO_VALUE_YET),
         Some(value) if value.is_expired(now) && !planted(Bug::NoExpiry) => {
             // An expired value takes precedence over temporary problems.
             let verdict = match verdict {
                 Verdict::Misconfigured | Verdict::NeedsReauthorization => verdict,
                 _ => Verdict::Expired,
             };
-            (verdict, "the value has expired")
+            not_served(verdict, "the value has expired")
         }
-        Some(_) => return None,
-    };
-    Some(NotServed { verdict, cause })
+        Some(_) => None,
+    }
 }
 
 /// The decrypted outputs of a credential, or the reason why there are none.
@@ -124,6 +132,49 @@ pub(crate) fn build(
     now: UnixMs,
 ) -> EncodedBundle {
     let mut failures = Vec::new();
+    let opened = open_all(inputs, keyring, now, &mut failures);
+
+    let environment = environment(inputs, catalog);
+    let assembler = Assembler {
+        inputs,
+        catalog,
+        environment: &environment,
+        http_networks,
+        now,
+    };
+
+    // The revisions are hashes of a copy in which each value is replaced by the position of the
+    // command that set it. They therefore change with a value, but reveal nothing about it.
+    let public = assembler.bundle(|credential| masked(credential, opened[&credential.id].clone()));
+    let revision = format!("{:016x}", xxh3_64(&public.encode_to_vec()));
+    let environment_revision = environment_revision(public);
+
+    let mut bundle = assembler.bundle(|credential| opened[&credential.id].clone());
+    bundle.generation = inputs.generation.0;
+    bundle.revision.clone_from(&revision);
+    bundle.environment_revision = environment_revision;
+    // Without a data key, no agent gets this bundle, because its secret cannot be checked.
+    bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
+
+    let encoded = EncodedBundle {
+        bytes: Bytes::from_owner(Zeroizing::new(bundle.encode_to_vec())),
+        generation: inputs.generation,
+        revision,
+        next_expiry: inputs.next_expiry(now),
+        ends: expiries(&bundle),
+        failures,
+    };
+    wipe(bundle, opened);
+    encoded
+}
+
+/// Decrypts each credential that may be served, once. Adds decryption errors to `failures`.
+fn open_all(
+    inputs: &Inputs,
+    keyring: &Keyring,
+    now: UnixMs,
+    failures: &mut Vec<(CredentialId, String)>,
+) -> BTreeMap<CredentialId, Opened> {
     let mut opened: BTreeMap<CredentialId, Opened> = BTreeMap::new();
     for credential in inputs.credentials() {
         opened.entry(credential.id.clone()).or_insert_with(|| {
@@ -136,51 +187,16 @@ pub(crate) fn build(
             })
         });
     }
-    let environment = environment(inputs, catalog);
+    opened
+}
 
-    // For the revision, each value is replaced by the position of the command that set it. So the
-    // revision changes with the value, and reveals nothing about it.
-    let public = assemble(
-        inputs,
-        catalog,
-        &environment,
-        http_networks,
-        now,
-        |credential| {
-            let mut outcome = opened[&credential.id].clone();
-            let position = credential.value.as_ref().map(|v| v.position);
-            for value in outcome.iter_mut().flat_map(BTreeMap::values_mut) {
-                *value = position.unwrap_or_default().to_string();
-            }
-            outcome
-        },
-    );
-    let revision = format!("{:016x}", xxh3_64(&public.encode_to_vec()));
-    let environment_revision = environment_revision(public);
-
-    let mut bundle = assemble(
-        inputs,
-        catalog,
-        &environment,
-        http_networks,
-        now,
-        |credential| opened[&credential.id].clone(),
-    );
-    bundle.generation = inputs.generation.0;
-    bundle.revision.clone_from(&revision);
-    bundle.environment_revision = environment_revision;
-    // Without a data key, no agent gets this bundle, because its secret cannot be checked.
-    bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
-    let encoded = EncodedBundle {
-        bytes: Bytes::from_owner(Zeroizing::new(bundle.encode_to_vec())),
-        generation: inputs.generation,
-        revision,
-        next_expiry: inputs.next_expiry(now),
-        ends: ends(&bundle),
-        failures,
-    };
-    wipe(bundle, opened);
-    encoded
+/// Replaces each output with the position of the command that set the credential's value.
+fn masked(credential: &Credential, mut outputs: Opened) -> Opened {
+    let position = credential.value.as_ref().map(|value| value.position);
+    for value in outputs.iter_mut().flat_map(BTreeMap::values_mut) {
+        *value = position.unwrap_or_default().to_string();
+    }
+    outputs
 }
 
 /// Overwrites the plain values in memory.
@@ -193,6 +209,7 @@ fn wipe(bundle: v1::Bundle, opened: BTreeMap<CredentialId, Opened>) {
         .credentials
         .into_iter()
         .filter_map(|c| c.token.or(c.restricted_token).or(c.confined_token));
+
     let sent = routes.chain(credentials).map(|token| token.values);
     let sent = sent.flat_map(|values| values.into_values());
     let opened = opened.into_values().flatten();
@@ -234,42 +251,64 @@ fn open(
         .collect()
 }
 
-/// Assembles the message without generation and revisions. `value` returns the outputs of a credential.
-fn assemble(
-    inputs: &Inputs,
-    catalog: &Catalog,
-    environment: &Environment,
-    http_networks: &[IpNetwork],
+/// Everything besides the secret values that goes into the bundle message.
+struct Assembler<'a> {
+    inputs: &'a Inputs,
+    catalog: &'a Catalog,
+    environment: &'a Environment,
+    http_networks: &'a [IpNetwork],
     now: UnixMs,
-    value: impl Fn(&Credential) -> Opened,
-) -> v1::Bundle {
-    let token =
-        |credential: &Credential, terms: &Attachment, fills: &dyn Fn(&str) -> bool| match value(
-            credential,
-        ) {
-            Ok(values) => {
-                let named = |(output, value): (CredentialKey, String)| {
-                    (terms.variable(&output).to_string(), value)
-                };
-                let mut values: BTreeMap<_, _> = values.into_iter().map(named).collect();
-                values.retain(|key, _| fills(key));
-                let end = credential.value.as_ref().and_then(|v| v.expires_at);
-                let token = v1::Token {
-                    values,
-                    expires_at_ms: end.map(|end| end.0),
-                    generation: credential.generation.0,
-                };
-                (Some(token), None)
-            }
-            Err(why) => (None, Some(unavailable(&why))),
+}
+
+impl Assembler<'_> {
+    /// Assembles the message, without its generation and revisions.
+    fn bundle(&self, outputs_of: impl Fn(&Credential) -> Opened) -> v1::Bundle {
+        let mut problems = self.environment.problems.clone();
+        let routes = self
+            .inputs
+            .routes
+            .iter()
+            .map(|input| self.route(input, &outputs_of, &mut problems))
+            .collect();
+        let credentials = self
+            .environment
+            .secrets
+            .iter()
+            .map(|part| self.credential(part, outputs_of(&part.credential)));
+
+        let sandbox = &self.inputs.sandbox;
+        let mut bundle = v1::Bundle {
+            logins: self.required_logins(),
+            api_rules: self.api_rules(),
+            sandbox: sandbox.id.to_string(),
+            sandbox_name: sandbox.name.to_string(),
+            expires_at_ms: sandbox.expires_at.map(|expiry| expiry.0),
+            routes,
+            credentials: credentials.collect(),
+            plain: self.environment.plain.iter().map(encode::plain).collect(),
+            problems: problems.iter().map(encode::problem).collect(),
+            ..Default::default()
         };
-    let mut problems = environment.problems.clone();
-    let routes = inputs.routes.iter().map(|input| {
-        let (token, unavailable) = match input.credential.as_deref() {
-            Some(credential) => token(credential, &input.attachment, &|_| true),
-            None => (None, Some(unavailable(&NO_CREDENTIAL))),
+
+        access::add(&mut bundle, self.inputs, self.catalog);
+        access::confine(&mut bundle, self.inputs);
+        bundle
+    }
+
+    /// Encodes a route. A route without an upstream is still served, and is reported in `problems`.
+    fn route(
+        &self,
+        input: &RouteInput,
+        outputs_of: &impl Fn(&Credential) -> Opened,
+        problems: &mut Vec<Problem>,
+    ) -> v1::ResolvedRoute {
+        let token = match input.credential.as_deref() {
+            Some(credential) => outputs_of(credential)
+                .map(|outputs| encode_token(credential, &input.attachment, outputs)),
+            None => Err(NO_CREDENTIAL),
         };
-        let upstream = upstream(input, catalog).unwrap_or_else(|error| {
+
+        let upstream = upstream(input, self.catalog).unwrap_or_else(|error| {
             problems.push(Problem {
                 provider: input.provider.name.to_string(),
                 key: String::new(),
@@ -277,18 +316,23 @@ fn assemble(
             });
             empty_upstream(input)
         });
+
         v1::ResolvedRoute {
-            token,
-            unavailable,
-            ..resolved(input, upstream, http_networks)
+            unavailable: token.as_ref().err().map(unavailable),
+            token: token.ok(),
+            ..resolved(input, upstream, self.http_networks)
         }
-    });
-    let routes = routes.collect();
-    let credentials = environment.secrets.iter().map(|part| {
-        let variables = &part.variables;
-        let (token, unavailable) = token(&part.credential, &part.attachment, &|key| {
-            variables.iter().any(|v| v.key == key)
+    }
+
+    /// Encodes a credential, with only those outputs that have a variable in the environment.
+    fn credential(&self, part: &SecretPart, outputs: Opened) -> v1::BundleCredential {
+        let has_variable = |key: &str| part.variables.iter().any(|variable| variable.key == key);
+        let token = outputs.map(|outputs| {
+            let mut token = encode_token(&part.credential, &part.attachment, outputs);
+            token.values.retain(|key, _| has_variable(key));
+            token
         });
+
         let refresh = part.credential.refresh.as_ref();
         v1::BundleCredential {
             provider: part.provider.name.to_string(),
@@ -298,41 +342,62 @@ fn assemble(
                 .variable(&part.credential.id.key)
                 .to_string(),
             scopes: refresh
-                .map(|r| r.config.requested_scopes())
+                .map(|refresh| refresh.config.requested_scopes())
                 .unwrap_or_default(),
-            token,
-            unavailable,
-            variables: variables.iter().map(encode::variable).collect(),
+            unavailable: token.as_ref().err().map(unavailable),
+            token: token.ok(),
+            variables: part.variables.iter().map(encode::variable).collect(),
             endpoints: part.bindings.iter().map(encode::binding).collect(),
-            ..service::traits(part, inputs, catalog)
+            ..service::traits(part, self.inputs, self.catalog)
         }
-    });
-    let api_rules = inputs.attached.iter().filter_map(|attached| {
-        let provider = &attached.provider;
-        let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
-        let profile = profile.filter(|profile| profile.has_api_rules())?;
-        Some(encode::api_rules(provider.name.as_str(), profile))
-    });
-    let logins = inputs.attached.iter().filter_map(|attached| {
-        let user = inputs.sandbox.user.as_ref()?;
-        let why = attached.credentials.first()?.missing_grant(now)?;
-        Some(encode::login(&attached.provider, user, why))
-    });
-    let mut bundle = v1::Bundle {
-        logins: logins.collect(),
-        api_rules: api_rules.collect(),
-        sandbox: inputs.sandbox.id.to_string(),
-        sandbox_name: inputs.sandbox.name.to_string(),
-        expires_at_ms: inputs.sandbox.expires_at.map(|end| end.0),
-        routes,
-        credentials: credentials.collect(),
-        plain: environment.plain.iter().map(encode::plain).collect(),
-        problems: problems.iter().map(encode::problem).collect(),
-        ..Default::default()
-    };
-    access::add(&mut bundle, inputs, catalog);
-    access::confine(&mut bundle, inputs);
-    bundle
+    }
+
+    fn api_rules(&self) -> Vec<v1::ApiRules> {
+        self.inputs
+            .attached
+            .iter()
+            .filter_map(|attached| {
+                let provider = &attached.provider;
+                let profile = self
+                    .catalog
+                    .profile_for(&provider.kind, attached.profile.as_deref())
+                    .filter(|profile| profile.has_api_rules())?;
+                Some(encode::api_rules(provider.name.as_str(), profile))
+            })
+            .collect()
+    }
+
+    /// The attached connectors for which the sandbox's user has no working grant.
+    fn required_logins(&self) -> Vec<v1::LoginRequired> {
+        self.inputs
+            .attached
+            .iter()
+            .filter_map(|attached| {
+                let user = self.inputs.sandbox.user.as_ref()?;
+                let why = attached.credentials.first()?.missing_grant(self.now)?;
+                Some(encode::login(&attached.provider, user, why))
+            })
+            .collect()
+    }
+}
+
+/// Encodes a credential's outputs under the variable names that they have in the sandbox.
+fn encode_token(
+    credential: &Credential,
+    attachment: &Attachment,
+    outputs: BTreeMap<CredentialKey, String>,
+) -> v1::Token {
+    let values = outputs
+        .into_iter()
+        .map(|(output, value)| (attachment.variable(&output).to_string(), value))
+        .collect();
+    let expires_at = credential.value.as_ref().and_then(|value| value.expires_at);
+
+    v1::Token {
+        values,
+        expires_at_ms: expires_at.map(|expiry| expiry.0),
+        generation: credential.generation.0,
+    }
 }
 
 /// A route with its upstream, without the token.
@@ -380,7 +445,7 @@ pub(crate) fn resolved(
     }
 }
 
-/// The upstream of a route. Without a profile, the provider's `base_url` counts.
+/// The upstream of a route. Without a profile, the provider's `base_url` is used.
 pub(crate) fn upstream(input: &RouteInput, catalog: &Catalog) -> Result<Upstream, NoUpstream> {
     let provider = &input.provider;
     let profile = catalog.profile_for(&provider.kind, input.profile.as_deref());
@@ -413,9 +478,8 @@ fn unavailable(why: &NotServed) -> v1::Unavailable {
 }
 
 /// When the values of a bundle expire, once for each credential.
-fn ends(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
-    let (routes, credentials) = (bundle.routes.iter(), bundle.credentials.iter());
-    let of_routes = routes.map(|r| {
+fn expiries(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
+    let of_routes = bundle.routes.iter().map(|r| {
         (
             (&r.provider, &r.credential_key),
             r.token
@@ -424,7 +488,7 @@ fn ends(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
                 .or(r.confined_token.as_ref()),
         )
     });
-    let of_providers = credentials.map(|c| {
+    let of_providers = bundle.credentials.iter().map(|c| {
         (
             (&c.provider, &c.key),
             c.token
@@ -433,13 +497,21 @@ fn ends(bundle: &v1::Bundle) -> Vec<(v1::CredentialRef, UnixMs)> {
                 .or(c.confined_token.as_ref()),
         )
     });
-    let ends: BTreeMap<_, _> = of_routes
+
+    // The map removes duplicates, because a credential can also appear in routes.
+    let by_name: BTreeMap<_, _> = of_routes
         .chain(of_providers)
         .filter_map(|(name, token)| Some((name, token?.expires_at_ms?)))
         .collect();
-    let ends = ends.into_iter().map(|((provider, key), end)| {
-        let (provider, key) = (provider.clone(), key.clone());
-        (v1::CredentialRef { provider, key }, UnixMs(end))
-    });
-    ends.collect()
+
+    by_name
+        .into_iter()
+        .map(|((provider, key), expiry)| {
+            let credential = v1::CredentialRef {
+                provider: provider.clone(),
+                key: key.clone(),
+            };
+            (credential, UnixMs(expiry))
+        })
+        .collect()
 }

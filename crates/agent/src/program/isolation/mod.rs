@@ -115,8 +115,12 @@ impl Isolation {
         let child = Pid::from_child(&launch.spawn().map_err(failed)?);
         let (sandbox, listeners) = tokio::select! {
             biased;
-            accepted = Waiting::accept(socket, own.len() + services.len()) => accepted.map_err(failed)?,
-            () = exited(child, signals) => return Err(failed(Unavailable::after_failure("see the message above"))),
+            accepted = Waiting::accept(socket, own.len() + services.len()) => {
+                accepted.map_err(failed)?
+            }
+            () = exited(child, signals) => {
+                return Err(failed(Unavailable::after_failure("see the message above")));
+            }
         };
 
         let program = sandbox.program;

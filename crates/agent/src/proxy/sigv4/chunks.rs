@@ -40,9 +40,14 @@ pub(super) struct ChunkSigner {
 impl ChunkSigner {
     /// `seed` is the signature of the request's head.
     pub(super) fn new(signature: &Signature, secret_key: &str, seed: String) -> Self {
-        let (time, region, service) = (signature.time, &signature.region, &signature.service);
+        let Signature {
+            region, service, ..
+        } = signature;
+        let time = signature.time;
         let key = generate_signing_key(secret_key, time.into(), region, service);
-        let (time, day) = (time.strftime(TIME_FORMAT), time.strftime("%Y%m%d"));
+
+        let day = time.strftime("%Y%m%d");
+        let time = time.strftime(TIME_FORMAT);
         Self {
             key: Secret::new(key.as_ref()),
             context: format!("{time}\n{day}/{region}/{service}/aws4_request"),
@@ -84,23 +89,31 @@ impl SignedChunks {
 
     /// The next chunk, once the buffer has all of it.
     fn chunk(&mut self) -> Result<Option<Bytes>, NotChunked> {
-        let line = memmem::find(&self.buffer, b"\r\n").filter(|_| !self.is_at_trailer);
-        let Some(end) = line else {
-            return (self.buffer.len() <= LINES_MAX)
-                .then_some(None)
-                .ok_or(NotChunked);
+        let line_end = if self.is_at_trailer {
+            None
+        } else {
+            memmem::find(&self.buffer, b"\r\n")
         };
+        let Some(end) = line_end else {
+            if self.buffer.len() > LINES_MAX {
+                return Err(NotChunked);
+            }
+            return Ok(None);
+        };
+
         let line = std::str::from_utf8(&self.buffer[..end]).ok();
         let size = line
             .and_then(|line| line.split_once(";chunk-signature="))
             .filter(|(_, signature)| signature.len() == SIGNATURE_LEN)
             .and_then(|(size, _)| usize::from_str_radix(size, 16).ok());
         let size = size.filter(|size| *size <= CHUNK_MAX).ok_or(NotChunked)?;
+
         let data = end + 2..end + 2 + size;
         let length = if size == 0 { data.end } else { data.end + 2 };
         if self.buffer.len() < length {
             return Ok(None);
         }
+
         self.is_at_trailer = size == 0;
         let mut chunk = self.buffer.split_to(length);
         let signature = self.signer.next("PAYLOAD", &[b"", &chunk[data]]);
@@ -113,6 +126,7 @@ impl SignedChunks {
         if !self.is_at_trailer {
             return Err(NotChunked);
         }
+
         let mut rest = self.buffer.split();
         if let Some(at) = memmem::find(&rest, TRAILER_SIGNATURE) {
             let lines = rest[..at].split(|b| *b == b'\n').map(<[u8]>::trim_ascii);
@@ -141,6 +155,7 @@ impl HttpBody for SignedChunks {
             if let Some(chunk) = this.chunk()? {
                 return Poll::Ready(Some(Ok(Frame::data(chunk))));
             }
+
             let frame = ready!(Pin::new(&mut this.body).poll_frame(cx)).transpose()?;
             if let Some(Ok(data)) = frame.map(Frame::into_data) {
                 this.buffer.extend_from_slice(&data);

@@ -16,7 +16,7 @@ use chunks::{ChunkSigner, SignedChunks};
 use evermint_client::placeholder::{ResolveError, Resolver};
 use evermint_client::{Credential, Snapshot};
 use http::header::{AUTHORIZATION, HOST};
-use http::{HeaderMap, Request, StatusCode};
+use http::{HeaderMap, Request, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -29,9 +29,9 @@ use crate::upstream::echo::SentSecret;
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 const TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
-/// Has the hash of the body, or the name of another form of payload.
+/// The header with the hash of the body, or the name of another form of payload.
 const PAYLOAD: &str = "x-amz-content-sha256";
-/// Begins the names of payloads that are signed chunk by chunk.
+/// The prefix for payloads that are signed chunk by chunk.
 const SIGNED_CHUNKS: &str = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD";
 /// The query parameters of a presigned URL that signing sets.
 const PRESIGNED: [&str; 7] = [
@@ -85,6 +85,7 @@ impl Signature {
             let (_, value) = pairs.find(|(other, _)| *other == name)?;
             Some(percent_decode_str(value).decode_utf8_lossy().into_owned())
         };
+
         let authorization = header(AUTHORIZATION.as_str());
         let signature = match authorization.filter(|v| v.starts_with("AWS") && is_placeholder(v)) {
             Some(value) => Self::of_header(value, header("x-amz-date")),
@@ -96,17 +97,14 @@ impl Signature {
             None => return Ok(None),
         };
         let signature = signature.ok_or_else(|| unsupported("it is not Signature Version 4"))?;
+
         let has_signatures = |payload: &str| payload.starts_with("STREAMING-AWS4");
         if header(PAYLOAD).is_some_and(|p| has_signatures(p) && !p.starts_with(SIGNED_CHUNKS)) {
             return Err(unsupported("its body is a stream of signed events"));
         }
+
         if signature.expires.is_some() {
-            let is_kept = |pair: &&str| !PRESIGNED.contains(&pair.split('=').next().unwrap_or(""));
-            let kept: Vec<_> = query.split('&').filter(is_kept).collect();
-            let url = head.uri().to_string();
-            let url = format!("{}?{}", url.split('?').next().unwrap_or(""), kept.join("&"));
-            let url = url.trim_end_matches('?').parse();
-            *head.uri_mut() = url.map_err(|_| unsupported("its URL is invalid"))?;
+            *head.uri_mut() = without_signature(head.uri())?;
         }
         head.headers_mut().remove(AUTHORIZATION);
         head.headers_mut().remove("x-amz-security-token");
@@ -140,7 +138,8 @@ impl Signature {
         let [key_id, _, region, service, "aws4_request"] = scope[..] else {
             return None;
         };
-        // SDKs correct the skew of the clock, so their time counts.
+
+        // SDKs correct for clock skew, so their time is preferred to the agent's.
         let time = match time {
             Some(text) => {
                 let time = DateTime::strptime(TIME_FORMAT, text).ok()?;
@@ -168,7 +167,8 @@ impl Signature {
 
     /// Whether the agent has to hash the whole body before it can sign.
     pub(crate) fn needs_body(&self, headers: &HeaderMap) -> bool {
-        !(headers.contains_key(PAYLOAD) || self.expires.is_some() && self.is_for_s3())
+        let is_presigned_for_s3 = self.expires.is_some() && self.is_for_s3();
+        !headers.contains_key(PAYLOAD) && !is_presigned_for_s3
     }
 
     /// The keys that the placeholder stands for, if `resolver` releases it.
@@ -182,6 +182,7 @@ impl Signature {
             .into_released()
             .pop()
             .ok_or(ResolveError::Misplaced)?;
+
         let no_keys = || {
             unsupported(&format!(
                 "{variable} is not the access key id of a key pair"
@@ -193,6 +194,7 @@ impl Signature {
             credentials.find(|c| c.variables().iter().any(|v| v.key == name))
         };
         let credential = owner(&variable).ok_or_else(no_keys)?;
+
         // All values are from one snapshot and one provider, so they belong together.
         let value = |end: &str| {
             let key = format!("{prefix}{end}");
@@ -207,6 +209,7 @@ impl Signature {
         let key_id = value("ACCESS_KEY_ID")?.ok_or_else(no_keys)?;
         let secret = value("SECRET_ACCESS_KEY")?.ok_or_else(no_keys)?;
         let token = value("SESSION_TOKEN")?;
+
         Ok(Keys {
             credential,
             session_token: token.map(|token| (format!("{prefix}SESSION_TOKEN"), token.into())),
@@ -228,12 +231,7 @@ impl Signature {
         signed.map_err(|_| unsupported("one of its signed headers is invalid"))
     }
 
-    fn sign(
-        &self,
-        keys: &Credentials,
-        mut request: Request<Body>,
-        body: Option<&[u8]>,
-    ) -> Result<Request<Body>, BoxError> {
+    fn settings(&self) -> SigningSettings {
         let mut settings = SigningSettings::default();
         if self.is_for_s3() {
             settings.percent_encoding_mode = PercentEncodingMode::Single;
@@ -243,15 +241,25 @@ impl Signature {
             settings.signature_location = SignatureLocation::QueryParams;
             settings.expires_in = self.expires;
         }
+        settings
+    }
+
+    fn sign(
+        &self,
+        keys: &Credentials,
+        mut request: Request<Body>,
+        body: Option<&[u8]>,
+    ) -> Result<Request<Body>, BoxError> {
         let identity = keys.clone().into();
         let parameters = v4::SigningParams::builder()
             .identity(&identity)
             .region(&self.region)
             .name(&self.service)
             .time(SystemTime::from(self.time))
-            .settings(settings)
+            .settings(self.settings())
             .build()?
             .into();
+
         let mut headers = Vec::new();
         for (name, value) in request.headers() {
             let is_signed = name == HOST || self.headers.split(';').any(|n| name == n);
@@ -259,24 +267,41 @@ impl Signature {
                 headers.push((name.as_str(), std::str::from_utf8(value.as_bytes())?));
             }
         }
+
         let named = request.headers().get(PAYLOAD).map(|value| value.to_str());
         let named = named.transpose()?;
         let has_signed_chunks = named.is_some_and(|name| name.starts_with(SIGNED_CHUNKS));
-        let payload = match (named, body.filter(|_| self.needs_body(request.headers()))) {
+        let payload = match (named, body) {
             (Some(name), _) => SignableBody::Precomputed(name.to_owned()),
-            (None, Some(body)) => SignableBody::Bytes(body),
-            (None, None) => SignableBody::UnsignedPayload,
+            (None, Some(body)) if self.needs_body(request.headers()) => SignableBody::Bytes(body),
+            (None, _) => SignableBody::UnsignedPayload,
         };
-        let (method, url) = (request.method().as_str(), request.uri().to_string());
+
+        let method = request.method().as_str();
+        let url = request.uri().to_string();
         let signable = SignableRequest::new(method, url, headers.into_iter(), payload)?;
         let (instructions, seed) = sign(signable, &parameters)?.into_parts();
         instructions.apply_to_request_http1x(&mut request);
+
         if !has_signed_chunks {
             return Ok(request);
         }
         let signer = ChunkSigner::new(self, keys.secret_access_key(), seed);
         Ok(request.map(|body| SignedChunks::new(body, signer).boxed_unsync()))
     }
+}
+
+/// Removes the signing parameters from a presigned URL.
+fn without_signature(uri: &Uri) -> Result<Uri, ErrorResponse> {
+    let query = uri.query().unwrap_or_default();
+    let is_kept = |pair: &&str| !PRESIGNED.contains(&pair.split('=').next().unwrap_or(""));
+    let kept: Vec<_> = query.split('&').filter(is_kept).collect();
+
+    let url = uri.to_string();
+    let url = format!("{}?{}", url.split('?').next().unwrap_or(""), kept.join("&"));
+    url.trim_end_matches('?')
+        .parse()
+        .map_err(|_| unsupported("its URL is invalid"))
 }
 
 fn unsupported(problem: &str) -> ErrorResponse {

@@ -1,4 +1,7 @@
-//! `evermint.v1.Providers`.
+//! The service `evermint.v1.Providers`.
+//!
+//! These handlers only decode requests and encode responses. A request to create or update a
+//! provider becomes a [`Change`], which the operations layer plans, authorizes and commits.
 
 use std::collections::BTreeMap;
 
@@ -31,11 +34,13 @@ impl Providers for Services {
         let mut fields = RequestValidator::default();
         let new = new_provider(&mut fields, request);
         let (subject, change) = fields.finish(|| new)?;
+
         let verification = Verification::new(Probe::First, Wait::ForEdits);
         let written = self
             .operations
             .change(&call, &subject, change, verification)
             .await?;
+
         let (provider, refreshes) = self.registered(&written);
         Ok(Response::new(v1::CreateProviderResponse {
             provider,
@@ -51,9 +56,12 @@ impl Providers for Services {
     ) -> Result<Response<v1::GetProviderResponse>, Status> {
         let (call, request) = open(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let consistent = request.consistent;
-        let found = self.operations.get(&call, &workspace, &name, consistent);
-        let (state, provider) = found.await?;
+
+        let (state, provider) = self
+            .operations
+            .get(&call, &workspace, &name, request.consistent)
+            .await?;
+
         let now = self.operations.replica.now();
         Ok(Response::new(v1::GetProviderResponse {
             provider: Some(encode::provider(&state, &provider, now)),
@@ -66,20 +74,26 @@ impl Providers for Services {
         request: Request<v1::ListProvidersRequest>,
     ) -> Result<Response<v1::ListProvidersResponse>, Status> {
         let (call, request) = open(request)?;
-        let (token, size) = (&request.page_token, request.page_size);
-        let (workspace, page) =
-            page::request(&request.workspace, request.all_workspaces, token, size)?;
-        let list =
-            self.operations
-                .list_where(&call, workspace.as_ref(), page, |p: &Provider| {
-                    has_all(&p.labels, &request.labels)
-                })?;
+        let (workspace, page) = page::request(
+            &request.workspace,
+            request.all_workspaces,
+            &request.page_token,
+            request.page_size,
+        )?;
+
+        let has_labels = |provider: &Provider| has_all(&provider.labels, &request.labels);
+        let list = self
+            .operations
+            .list_where(&call, workspace.as_ref(), page, has_labels)?;
+
         let now = self.operations.replica.now();
-        let providers = list.items.iter();
+        let providers = list
+            .items
+            .iter()
+            .map(|provider| encode::provider(&list.state, provider, now))
+            .collect();
         Ok(Response::new(v1::ListProvidersResponse {
-            providers: providers
-                .map(|p| encode::provider(&list.state, p, now))
-                .collect(),
+            providers,
             next_page_token: page::token(list.next),
         }))
     }
@@ -90,43 +104,21 @@ impl Providers for Services {
     ) -> Result<Response<v1::UpdateProviderResponse>, Status> {
         let (call, request) = open(request)?;
         let mut fields = RequestValidator::default();
-        let workspace = fields.workspace(&request.workspace);
-        let name = fields.parse("name", &request.name);
-        fields.map("config", &request.config, limit::CONFIG);
-        fields.count("delete_config", request.delete_config.len(), limit::CONFIG);
-        let credentials = values(&mut fields, request.credentials);
-        fields.keys("delete_credentials", &request.delete_credentials);
-        let new_name = fields.optional("new_name", &request.new_name).flatten();
-        let change = Change {
-            former_name: name.clone(),
-            labels: fields.label_changes(request.labels, request.delete_labels),
-            expected_version: request.expected_version,
-            config: request.config,
-            credentials,
-            delete_config: request.delete_config,
-            delete_credentials: request.delete_credentials,
-            expires_at: ends(&mut fields, &request.expires_at_ms),
-            allow_long_lived: request.allow_long_lived,
-            skip_check: request.skip_check,
-            ..Change::default()
-        };
-        let subject = fields.finish(|| Some(Subject::new(workspace?, new_name.or(name)?)))?;
+        let must_apply = request.wait;
+        let update = provider_update(&mut fields, request);
+        let (subject, change) = fields.finish(|| update)?;
 
-        let wait = if request.wait {
+        let wait = if must_apply {
             Wait::Always
         } else {
             Wait::ForEdits
         };
+        let verification = Verification::new(Probe::First, wait);
         let written = self
             .operations
-            .change(
-                &call,
-                &subject,
-                change,
-                Verification::new(Probe::First, wait),
-            )
+            .change(&call, &subject, change, verification)
             .await?;
-        if request.wait && written.result.is_pending {
+        if must_apply && written.result.is_pending {
             return Err(error::new(Reason::OutcomeUnknown, PENDING).into());
         }
 
@@ -147,10 +139,11 @@ impl Providers for Services {
     ) -> Result<Response<v1::DeleteProviderResponse>, Status> {
         let (call, request) = open(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
+
         let written = self
             .operations
-            .delete_provider(&call, &workspace, &name, request.revoke);
-        let written = written.await?;
+            .delete_provider(&call, &workspace, &name, request.revoke)
+            .await?;
         Ok(Response::new(v1::DeleteProviderResponse {
             deleted: written.result,
             position: written.position.0,
@@ -159,32 +152,39 @@ impl Providers for Services {
 }
 
 impl Services {
-    /// The provider after a change, and the refreshes that the change was about.
+    /// Encodes the provider after a change, and the status of the refreshes that the change affected.
     pub(super) fn registered(
         &self,
         written: &Written<Planned>,
     ) -> (Option<v1::Provider>, Vec<v1::RefreshStatus>) {
-        let (state, now) = (&written.state, self.operations.replica.now());
-        let provider = state.providers.get(&written.result.provider.id);
+        let state = &written.state;
+        let now = self.operations.replica.now();
+
+        let provider = state
+            .providers
+            .get(&written.result.provider.id)
+            .map(|provider| encode::provider(state, provider, now));
+
         let refreshes = written
             .result
             .refreshes
             .iter()
-            .filter_map(|r| state.credentials.get(&r.id));
-        (
-            provider.map(|p| encode::provider(state, p, now)),
-            refreshes
-                .filter_map(|c| encode::refresh(state, self.operations.catalog(), c, now))
-                // An earlier change may be pending although this one has been applied.
-                .map(|status| v1::RefreshStatus {
-                    change_pending: status.change_pending && written.result.is_pending,
-                    ..status
-                })
-                .collect(),
-        )
+            .filter_map(|refresh| state.credentials.get(&refresh.id))
+            .filter_map(|credential| {
+                encode::refresh(state, self.operations.catalog(), credential, now)
+            })
+            // An earlier change may be pending although this one has been applied.
+            .map(|status| v1::RefreshStatus {
+                change_pending: status.change_pending && written.result.is_pending,
+                ..status
+            })
+            .collect();
+
+        (provider, refreshes)
     }
 }
 
+/// Decodes a request to create a provider, and records its invalid fields in `fields`.
 pub(super) fn new_provider(
     fields: &mut RequestValidator,
     request: v1::CreateProviderRequest,
@@ -196,6 +196,7 @@ pub(super) fn new_provider(
     let credentials = values(fields, request.credentials);
     let refresh = request.refresh.map(|r| refresh_request(fields, r));
     fields.labels(&request.labels);
+
     let change = Change {
         mode: Mode::Create,
         kind: Some(kind?),
@@ -214,11 +215,42 @@ pub(super) fn new_provider(
     Some((Subject::new(workspace?, name?), change))
 }
 
+/// Decodes a request to update a provider, and records its invalid fields in `fields`.
+fn provider_update(
+    fields: &mut RequestValidator,
+    request: v1::UpdateProviderRequest,
+) -> Option<(Subject, Change)> {
+    let workspace = fields.workspace(&request.workspace);
+    let name = fields.parse("name", &request.name);
+    fields.map("config", &request.config, limit::CONFIG);
+    fields.count("delete_config", request.delete_config.len(), limit::CONFIG);
+    let credentials = values(fields, request.credentials);
+    fields.keys("delete_credentials", &request.delete_credentials);
+    let new_name = fields.optional("new_name", &request.new_name).flatten();
+
+    let change = Change {
+        former_name: name.clone(),
+        labels: fields.label_changes(request.labels, request.delete_labels),
+        expected_version: request.expected_version,
+        config: request.config,
+        credentials,
+        delete_config: request.delete_config,
+        delete_credentials: request.delete_credentials,
+        expires_at: expiry_changes(fields, &request.expires_at_ms),
+        allow_long_lived: request.allow_long_lived,
+        skip_check: request.skip_check,
+        ..Change::default()
+    };
+    Some((Subject::new(workspace?, new_name.or(name)?), change))
+}
+
+/// Decodes the secret values of a request.
 pub(super) fn values(
     fields: &mut RequestValidator,
     credentials: BTreeMap<String, v1::StaticCredential>,
 ) -> BTreeMap<String, PlainValue> {
     fields.count("credentials", credentials.len(), limit::CREDENTIALS);
+
     let value = |credential: v1::StaticCredential| PlainValue {
         secret: SecretSource::Given(Secret::from(credential.value)),
         expires_at: expiry(credential.expires_at_ms.unwrap_or(0)),
@@ -229,7 +261,7 @@ pub(super) fn values(
         .collect()
 }
 
-fn ends(
+fn expiry_changes(
     fields: &mut RequestValidator,
     expires_at_ms: &BTreeMap<String, u64>,
 ) -> BTreeMap<CredentialKey, Option<UnixMs>> {

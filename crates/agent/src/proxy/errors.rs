@@ -1,0 +1,79 @@
+//! The error responses of the forward proxy.
+
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, Response, StatusCode};
+use percent_encoding::{CONTROLS, utf8_percent_encode};
+use serde_json::json;
+
+use crate::error_response::{ErrorResponse, json_response};
+use crate::proxy::destination::NoConnection;
+use crate::proxy::hints::BlockedBy;
+use crate::proxy::target::ProxyTarget;
+use crate::state::AgentState;
+use crate::upstream::body::{self, Body};
+
+pub(super) const UNREACHABLE: (StatusCode, &str) =
+    (StatusCode::BAD_GATEWAY, "upstream-unreachable");
+
+pub(super) fn connection_error(
+    state: &AgentState,
+    endpoint: &ProxyTarget,
+    error: &NoConnection,
+) -> ErrorResponse {
+    if let NoConnection::Local(_) = error {
+        state
+            .hints
+            .record_blocked(endpoint, BlockedBy::LocalAddress);
+    }
+
+    let (status, reason) = match error {
+        NoConnection::Unreachable(_) => UNREACHABLE,
+        NoConnection::Unlisted => return host_not_allowed(state, endpoint),
+        NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
+    };
+    ErrorResponse::new(status, reason, format!("{endpoint}: {error}"))
+}
+
+pub(super) fn host_not_allowed(state: &AgentState, endpoint: &ProxyTarget) -> ErrorResponse {
+    state.hints.record_blocked(endpoint, BlockedBy::AgentHosts);
+
+    let text = format!(
+        "no credential is bound to {endpoint}, and the settings forbid other destinations; --allow-host allows one"
+    );
+    ErrorResponse::new(StatusCode::FORBIDDEN, "unbound", text)
+}
+
+pub(super) fn bad_request(text: &str) -> ErrorResponse {
+    ErrorResponse::new(StatusCode::BAD_REQUEST, "bad-request", text)
+}
+
+/// An error response in a general format, since the caller's SDK is unknown.
+pub(crate) fn refuse(error_response: &ErrorResponse) -> Response<Body> {
+    let mut body = json!({"error": error_response.reason, "message": error_response.message});
+    error_response.describe(&mut body);
+    let mut response = json_response(error_response.status, &body);
+    error_response.mark(response.headers_mut());
+    response
+}
+
+/// An error as the [status](https://grpc.io/docs/guides/status-codes/) of a gRPC call. Clients show no other text.
+pub(super) fn refuse_grpc(error_response: &ErrorResponse) -> Response<Body> {
+    let code = match error_response.status.as_u16() {
+        403 => 7,       // PERMISSION_DENIED
+        408 | 504 => 4, // DEADLINE_EXCEEDED
+        413 => 8,       // RESOURCE_EXHAUSTED
+        400..500 => 3,  // INVALID_ARGUMENT
+        _ => 14,        // UNAVAILABLE
+    };
+    let escaped = const { &CONTROLS.add(b'%') };
+    let message = utf8_percent_encode(&error_response.message, escaped).to_string();
+
+    let mut response = Response::new(body::empty());
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    error_response.mark(headers);
+    headers.insert("grpc-status", HeaderValue::from(code));
+    let message = message.parse().expect("it has only printable ASCII");
+    headers.insert("grpc-message", message);
+    response
+}
