@@ -172,7 +172,7 @@ impl Config {
                 .iter()
                 .any(|other| other.cloud == one.cloud)
             {
-                return Err(Error::setting("metadata", "contains a cloud twice"));
+                return Err(Error::setting("metadata", "lists the same cloud twice"));
             }
         }
         Ok(())

@@ -40,7 +40,8 @@ impl SharedAgent {
         if !config.metadata.is_empty() {
             return Err(Error::setting(
                 "metadata",
-                "gives live tokens to programs, which the secret of a sandbox must not read",
+                "is not available with sandbox secrets, because it gives live tokens to \
+                 programs",
             ));
         }
         let (front, address) = bind(config.listen)?;

@@ -289,7 +289,7 @@ pub(crate) fn login_required(login: LoginRequired) -> Error {
     } = &login;
     let problem = match grant.as_str() {
         "missing" => format!("user {user} has not connected {connector}"),
-        _ => format!("the grant of user {user} for {connector} has ended"),
+        _ => format!("the grant of user {user} for {connector} has expired or was revoked"),
     };
     let message = format!(
         "{problem}; create a link for the user with POST {link_path} or `evermint connector link {connector}`"

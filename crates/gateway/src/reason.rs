@@ -35,19 +35,19 @@ macro_rules! reasons {
 reasons! {
     Aborted "aborted" Aborted: "The call was interrupted by another change.", "Repeat the call.";
     AgentRefused "agent-refused" PermissionDenied:
-        "The secret of a sandbox came without the login of a shared agent.",
-        "Start the agent with a client of `evermint client create --agent`.";
+        "A sandbox secret was sent without the credentials of a shared agent.",
+        "Start the agent with a client from `evermint client create --agent`.";
     AlreadyExists "already-exists" AlreadyExists:
         "The name is taken.",
         "Choose another name, or change the existing object.";
     AmbiguousCredential "ambiguous-credential" FailedPrecondition:
-        "The request fits several credentials.",
+        "The request matches several credentials.",
         "Name one, as PROVIDER/KEY.";
     ClusterCaChanges "authority-changes" FailedPrecondition:
         "The certificate authority of the cluster is being replaced.",
-        "Wait until `evermint keys status` shows the end.";
+        "Wait until `evermint keys status` shows that it has finished.";
     BadSetting "bad-setting" InvalidArgument:
-        "A setting of the cluster has a wrong value.",
+        "A cluster setting has an invalid value.",
         "Correct the setting that the message names.";
     Behind "behind" Unavailable:
         "The replica has not applied a change that the call needs.",
@@ -56,9 +56,9 @@ reasons! {
         "Built-in profiles cannot be deleted.",
         "Delete your own profile, or leave this one.";
     Busy "busy" Unavailable:
-        "The replica runs its maximum number of tests of credentials.",
+        "The replica is already running as many credential tests as it allows.",
         "Ask another replica, or wait.";
-    Cancelled "cancelled" Cancelled: "The client ended the call.", "Nothing.";
+    Cancelled "cancelled" Cancelled: "The client cancelled the call.", "Nothing.";
     ClientExpired "client-expired" Unauthenticated:
         "The OAuth client has expired.",
         "Create a new one with `evermint client create`.";
@@ -78,19 +78,21 @@ reasons! {
         "Some replicas run an older version, which does not know this change.",
         "Update all replicas, and repeat the call.";
     ForeignSite "foreign-site" PermissionDenied:
-        "The request comes from a web page, or has no login and names a host that is not the replica's.",
+        "The request comes from a web page, or is unauthenticated and has a `Host` that is not \
+         the replica's.",
         "Call the API from a program, at `localhost` or at the address in `api.advertise`.";
     GrantAtStake "grant-at-stake" FailedPrecondition:
         "The issuer may revoke the whole grant together with the token.",
         "Delete the refresh with its grant, or let the token expire ([revocation](../guides/revocation.md)).";
     IdempotencyKeyInUse "idempotency-key-in-use" Aborted:
-        "The first request with this idempotency key has not ended.",
+        "The first request with this idempotency key is still running.",
         "Repeat the request later.";
     IdempotencyKeyReused "idempotency-key-reused" InvalidArgument:
         "The idempotency key was used for another request.",
         "Give each write a key of its own.";
     IdempotencyKeyUnanswered "idempotency-key-unanswered" FailedPrecondition:
-        "The first request with this idempotency key may have taken effect, and its answer is not stored.",
+        "The first request with this idempotency key may have taken effect, but its response \
+         was not stored.",
         "Check the state before you repeat the change with a new key.";
     IdentityTaken "identity-taken" FailedPrecondition:
         "A client or a sandbox of another workspace may accept the same identity tokens.",
@@ -98,7 +100,7 @@ reasons! {
     InUse "in-use" FailedPrecondition:
         "Other objects need this one.",
         "Detach or delete the objects that the message names.";
-    Internal "internal" Internal: "The replica has a fault.", "Look for the cause in its log, and report it.";
+    Internal "internal" Internal: "The replica had an internal error.", "Look for the cause in its log, and report it.";
     InvalidArgument "invalid-argument" InvalidArgument:
         "A field of the request is missing or has a wrong value.",
         "Correct the fields that the message names.";
@@ -113,7 +115,7 @@ reasons! {
         "The issuer gave no refresh token for the login of a user. Nothing was changed.",
         "Correct the cause in the message, and repeat `evermint provider login`.";
     LoginRequired "login-required" FailedPrecondition:
-        "The user has not connected, or the grant has ended.",
+        "The user has not connected, or the grant has expired or was revoked.",
         "Send the user a [link](../guides/connectors.md).";
     MaterialRefused "material-refused" FailedPrecondition:
         "The issuer refuses the new credential. Nothing was changed.",
@@ -122,7 +124,7 @@ reasons! {
         "The request is longer than the [limit](limits.md).",
         "Split the request.";
     NetworkNotAllowed "network-not-allowed" PermissionDenied:
-        "The OAuth client may not log in from this address.",
+        "The OAuth client may not authenticate from this address.",
         "Call from one of its networks, which `evermint client get` shows.";
     NeverCaughtUp "never-caught-up" Unavailable:
         "The replica has just started, and does not know the current state yet.",
@@ -163,29 +165,30 @@ reasons! {
         "The objects are in different workspaces.",
         "Use objects of one workspace.";
     OutcomeUnknown "outcome-unknown" DeadlineExceeded:
-        "The contact was lost after the change was sent. It may have taken effect.",
+        "The connection was lost after the change was sent. It may have taken effect.",
         "Check the state before you repeat the change.";
     OutputOf "output-of" FailedPrecondition:
         "Another credential of the provider uses the same name.",
         "Change the credential that the message names first.";
     PermissionDenied "permission-denied" PermissionDenied:
         "Callers of this kind may not call the method.",
-        "Use a login that the [table of methods](../concepts/access.md#all-methods) allows.";
+        "Authenticate as a caller that the [table of \
+         methods](../concepts/access.md#all-methods) allows.";
     Pushed "pushed" FailedPrecondition:
         "Another system sends the values of this credential, so they cannot be minted.",
         "Let that system send a new value.";
     RateLimited "rate-limited" ResourceExhausted:
         "The caller makes too many calls.",
-        "Wait for the time in the answer, or raise `limit.calls_per_second`.";
+        "Wait as long as the response says, or raise `limit.calls_per_second`.";
     RefreshManaged "refresh-managed" FailedPrecondition:
-        "A refresh writes this credential.",
+        "A refresh manages the value of this credential.",
         "Delete the refresh first, or rotate the credential.";
     Refused "refused" FailedPrecondition: "The change would harm the cluster.", "Do what the message says first.";
     RequestTooSlow "request-too-slow" DeadlineExceeded:
         "The request did not arrive in time.",
         "Check the network, and repeat the call.";
     ResourceExhausted "resource-exhausted" ResourceExhausted:
-        "Requests of callers without a login use too much memory.",
+        "Unauthenticated requests are using too much memory.",
         "Wait, and repeat the call.";
     RoleMissing "role-missing" PermissionDenied:
         "The operator lacks a role.",
@@ -197,7 +200,7 @@ reasons! {
     Stale "stale" Aborted: "The state has changed since the call began.", "Repeat the call.";
     TicketOutstanding "ticket-outstanding" FailedPrecondition:
         "The credential is being minted.",
-        "Wait for the end of the mint, and repeat the call.";
+        "Wait for the mint to finish, and retry.";
     TokenExpired "token-expired" Unauthenticated:
         "The token or the certificate of the caller has expired.",
         "Log in again, or create a new token.";
@@ -211,13 +214,13 @@ reasons! {
         "The request or the object has too many parts.",
         "Stay below the number in the message.";
     TooManyLogins "too-many-logins" ResourceExhausted:
-        "Too many logins from this address have failed.",
-        "Correct the login, and wait a second.";
+        "Too many authentication attempts from this address have failed.",
+        "Correct the credentials, and wait a second.";
     Unauthenticated "unauthenticated" Unauthenticated:
-        "The login is missing or wrong.",
+        "The caller's credentials are missing or invalid.",
         "Check the token, the secret or the certificate ([access](../concepts/access.md)).";
     Unavailable "unavailable" Unavailable:
-        "The replica cannot answer now.",
+        "The replica is temporarily unavailable.",
         "Ask another replica, or repeat the call.";
     Unimplemented "unimplemented" Unimplemented:
         "The replica does not know the method.",

@@ -39,7 +39,9 @@ impl Served {
             (Self::Guarded(state, own), Some(shown)) => {
                 verify_slices_are_equal(own.expose(), shown.expose())
                     .map(|()| Arc::clone(state))
-                    .map_err(|_| secret::refused("it is not that of this agent's command"))
+                    .map_err(|_| {
+                        secret::refused("it does not belong to the command that this agent runs")
+                    })
             }
             (Self::Many(sandboxes), Some(shown)) => sandboxes.get(shown).await,
         }

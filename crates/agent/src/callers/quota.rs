@@ -31,7 +31,8 @@ impl Quota {
     pub(crate) fn take(&self) -> Result<Slot, ErrorResponse> {
         add(&self.0.slots, 1, SLOTS_MAX).ok_or_else(|| {
             let text = format!(
-                "the sandbox has {SLOTS_MAX} connections and calls at this agent; close some"
+                "the sandbox has reached its limit of {SLOTS_MAX} connections and calls at this \
+                 agent; close some"
             );
             ErrorResponse::new(StatusCode::TOO_MANY_REQUESTS, "sandbox-busy", text)
         })?;

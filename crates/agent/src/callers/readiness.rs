@@ -65,9 +65,9 @@ impl Readiness {
         if self.is_stopping.load(Ordering::Relaxed) {
             Some("the agent is stopping")
         } else if !self.is_authenticated.load(Ordering::Relaxed) {
-            Some("no gateway has accepted the agent's login yet")
+            Some("no replica has accepted the agent's credentials yet")
         } else if self.has_ready_peer.load(Ordering::Relaxed) {
-            Some("the agent has lost the cluster, and another instance has not")
+            Some("this agent cannot reach the cluster, but another instance can")
         } else {
             None
         }

@@ -55,7 +55,8 @@ fn parse(text: &str) -> Option<Secret> {
 }
 
 pub(crate) fn missing() -> ErrorResponse {
-    let text = "the request has no secret of a sandbox, as the proxy's password or as its API key; `evermint agent env` prints the variables with it";
+    let text = "the request has no sandbox secret; send it as the proxy password or as the API key, \
+         using the variables that `evermint agent env` prints";
     ErrorResponse::new(StatusCode::UNAUTHORIZED, "secret-missing", text)
 }
 

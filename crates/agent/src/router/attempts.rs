@@ -165,7 +165,7 @@ impl<'a> Attempts<'a> {
         if let Some(repair) = self.repair(&message).filter(|r| can_repeat && is_new(r)) {
             tracing::warn!(
                 { names::ROUTE } = self.current.route,
-                "the upstream refused a call as it was; sending it {repair}"
+                "the upstream refused the original call; sending it {repair}"
             );
             self.current.repairs.push(repair);
             return None;

@@ -82,13 +82,15 @@ pub async fn check_route(
     let route = snapshot.routes().next();
     let route = route.ok_or_else(|| not_possible("there is no route"))?;
     let smallest = smallest_call(route, given_url);
-    let (call, body) =
-        smallest.ok_or_else(|| not_possible("its model takes no small text call"))?;
+    let (call, body) = smallest
+        .ok_or_else(|| not_possible("its model cannot be tested with a short text request"))?;
     if snapshot
         .routes()
         .any(|route| super::bedrock::needs_key(route) && super::bedrock::key(route).is_none())
     {
-        return Err(not_possible("only an agent has both halves of a key pair"));
+        return Err(not_possible(
+            "its requests are signed with a key pair, which only an agent receives",
+        ));
     }
     let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(authorities).collect();
     let authorities = authorities.map_err(|_| not_possible("the CA certificates are not PEM"))?;

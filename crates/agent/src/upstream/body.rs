@@ -43,7 +43,7 @@ pub(crate) fn longer(hint: &SizeHint, more: usize) -> SizeHint {
 pub(crate) enum BodyError {
     #[error("it is larger than {0} bytes")]
     TooLarge(usize),
-    #[error("the sandbox has too many large requests at this agent; repeat it later")]
+    #[error("the sandbox has too many large requests at this agent; retry later")]
     OverQuota,
     #[error("it ended early")]
     Broken(#[source] hyper::Error),

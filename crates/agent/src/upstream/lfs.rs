@@ -26,9 +26,8 @@ pub(super) async fn hide_logins(
     let mut batch: Value = body
         .and_then(|body| serde_json::from_slice(&body).ok())
         .ok_or_else(|| {
-            let text = format!(
-                "the answer of {host} to a request of Git LFS is not JSON of at most 4 MiB"
-            );
+            let text =
+                format!("the Git LFS response from {host} is not JSON, or is larger than 4 MiB");
             ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-broken", text)
         })?;
     let objects = batch.get_mut("objects").and_then(Value::as_array_mut);

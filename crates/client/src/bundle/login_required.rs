@@ -38,7 +38,10 @@ impl fmt::Display for LoginRequired {
         let (connector, user) = (&self.connector, &self.user);
         match self.grant.as_str() {
             "missing" => write!(f, "user {user:?} has not connected {connector}")?,
-            _ => write!(f, "the login of user {user:?} at {connector} has ended")?,
+            _ => write!(
+                f,
+                "the authorization of user {user:?} for {connector} has expired or was revoked"
+            )?,
         }
         match &self.connect_url {
             Some(url) => write!(f, "; ask the user to connect at {url}"),

@@ -22,7 +22,7 @@ pub enum ResolveError {
         key: String,
     },
     /// The profile of the credential puts it into another place of a request.
-    #[error("{key} may not be sent in this place of a request; its profile names another one")]
+    #[error("{key} may not be sent in this part of a request; send it where its profile specifies")]
     WrongPlace {
         /// The variable.
         key: String,

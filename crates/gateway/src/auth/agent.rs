@@ -106,7 +106,7 @@ impl Authenticator {
         let refused = |why: &str| {
             error::new(
                 Reason::AgentRefused,
-                format!("the agent's login is refused: {why}"),
+                format!("the agent's credentials are refused: {why}"),
             )
         };
         let id = headers
@@ -125,7 +125,7 @@ impl Authenticator {
             (None, _) if self.methods.is_empty() => return self.anyone(connection).map(|_| None),
             (None, _) => {
                 return Err(refused(
-                    "there is none, and the secret of a sandbox works only at an agent",
+                    "none were sent, and a sandbox secret works only through a shared agent",
                 ));
             }
         };

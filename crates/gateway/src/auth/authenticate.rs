@@ -268,8 +268,9 @@ impl Authenticator {
             true => Ok(Caller::Anyone),
             false => Err(error::new(
                 Reason::ForeignSite,
-                "without a login, this replica answers only to localhost, an IP address or the host of \
-                 api_advertise; use one of them, or log in as a client",
+                "without authentication, this replica accepts requests only for localhost, an \
+                 IP address or the host of api_advertise; use one of them, or authenticate as a \
+                 client",
             )),
         }
     }

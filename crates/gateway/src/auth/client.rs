@@ -164,9 +164,9 @@ impl Authenticator {
         let found = self
             .issuers
             .identify(&*self.replica.view, token.expose(), &wanted, from);
-        found
-            .await?
-            .ok_or_else(|| error::unauthenticated("no login accepts this identity token"))
+        found.await?.ok_or_else(|| {
+            error::unauthenticated("no client or sandbox accepts this identity token")
+        })
     }
 }
 

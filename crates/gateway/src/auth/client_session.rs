@@ -52,7 +52,8 @@ impl ClientSession {
         if !client.is_allowed_from(from) {
             return Err(error::new(
                 Reason::NetworkNotAllowed,
-                "the client may not log in from this address; its networks are in `evermint client get`",
+                "the client may not authenticate from this address; `evermint client get` shows \
+                 its allowed networks",
             ));
         }
         Ok(Self { client, proof })

@@ -59,7 +59,11 @@ impl LoginThrottle {
     pub(crate) async fn failed(&self, address: IpAddr) -> Result<(), TooMany> {
         if self.failures.is_one_too_many(address) {
             if self.warnings.check().is_ok() {
-                tracing::warn!(%address, "many failed logins; their refusals are delayed");
+                tracing::warn!(
+                    %address,
+                    "many authentication attempts have failed; delaying the responses to \
+                     further failures"
+                );
             }
             let _place = self.waiting.try_acquire().map_err(|_| TooMany)?;
             let turn = timeout(WAIT_MAX, self.line.lock()).await;

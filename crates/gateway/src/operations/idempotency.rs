@@ -131,15 +131,14 @@ impl Operations {
         answer.map(Claim::Answered).ok_or_else(|| {
             error::new(
                 Reason::IdempotencyKeyUnanswered,
-                "the first request with this idempotency key may have taken effect, and its \
-                 answer is not stored; check the state before you repeat it with a new key",
+                "the first request with this idempotency key may have taken effect, but its \
+                 response was not stored; check the state before you retry with a new key",
             )
         })
     }
 }
 
 fn in_use() -> Error {
-    let message =
-        "the first request with this idempotency key has not ended; repeat this one later";
+    let message = "the first request with this idempotency key is still running; retry later";
     error::new(Reason::IdempotencyKeyInUse, message).retry(RETRY)
 }

@@ -559,7 +559,7 @@ async fn bad_routes_sandboxes_and_reads_are_refused_and_the_field_named() {
     });
     let told = [
         "workspace must be empty with all_workspaces",
-        "page_token is not a token",
+        "page_token is not a valid page token",
     ];
     bench.check("a list", call, InvalidArgument, &told).await;
 

@@ -133,7 +133,7 @@ fn placeholders(snapshot: &Snapshot) -> BTreeMap<String, String> {
         if is_forbidden {
             tracing::warn!(
                 name,
-                "a provider's variable changes how programs run: not set"
+                "ignoring a provider's variable, because it changes how programs run"
             );
         }
         !is_forbidden

@@ -193,7 +193,7 @@ async fn neither_a_secret_nor_an_agents_login_reads_a_token_alone() {
                 .serve(options)
                 .err()
                 .unwrap()
-                .contains("login is refused")
+                .contains("credentials are refused")
         );
     }
     place.site.stop().await;
@@ -211,7 +211,7 @@ async fn a_wrong_secret_is_refused_with_the_cause() {
     place.until_answer(&a, "key-of-a").await;
     let proxy_of = |sandbox| place.env(sandbox, &url).remove("HTTP_PROXY").unwrap();
     for (proxy, cause) in [
-        (url.clone(), "has no secret"),
+        (url.clone(), "has no sandbox secret"),
         (
             proxy_of("a").replace("-1-", "-2-"),
             "not the secret of any sandbox",
@@ -241,7 +241,7 @@ async fn a_secret_ends_with_its_sandbox_a_revocation_or_the_agents_login() {
         ("a", "sandbox revoke a", "was revoked"),
         ("a", "keys rotate-signing-key --revoke", "not the secret"),
         ("a", "sandbox delete a", "was deleted"),
-        ("b", "client delete agents", "login is refused"),
+        ("b", "client delete agents", "credentials are refused"),
     ] {
         let program = place.env(sandbox, &url);
         let stream = place.call(&program, "/stream").await;

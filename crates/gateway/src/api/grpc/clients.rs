@@ -36,14 +36,17 @@ impl Clients for Services {
         let reads_providers = !(request.credentials.is_empty() && request.labels.is_empty());
         match (reads_providers, request.connector.is_empty()) {
             (false, true) if request.agent => {}
-            _ if request.agent => {
-                fields.problem("agent", "excludes credentials, labels and a connector")
-            }
+            _ if request.agent => fields.problem(
+                "agent",
+                "cannot be combined with credentials, labels or a connector",
+            ),
             (false, true) => fields.problem(
                 "credentials",
                 "must name at least one provider, unless there are labels or a connector",
             ),
-            (true, false) => fields.problem("connector", "excludes credentials and labels"),
+            (true, false) => {
+                fields.problem("connector", "cannot be combined with credentials or labels")
+            }
             (true, true) | (false, false) => {}
         }
         let narrowings = narrowings(&mut fields, request.narrowings, &credentials);
@@ -253,11 +256,15 @@ fn narrowings(
         fields.map("narrow", &narrow, attachment::NARROW_MAX);
         let mut names = credentials.iter().map(|(name, _)| name);
         match names.find(|name| name.as_str() == provider) {
-            Some(_) if narrow.is_empty() => fields.problem(field, "takes nothing away"),
+            Some(_) if narrow.is_empty() => fields.problem(field, "does not narrow the token"),
             Some(name) if !narrowings.contains_key(name) => {
                 narrowings.insert(name.clone(), narrow);
             }
-            Some(_) | None => fields.problem(field, "must name a provider of credentials, once"),
+            Some(_) | None => fields.problem(
+                field,
+                "must name a provider that is listed in credentials, and each provider only \
+                 once",
+            ),
         }
     }
     narrowings
@@ -322,7 +329,10 @@ pub(super) fn identity(fields: &mut RequestValidator, given: v1::IdentityLogin) 
         fields.text(field.clone(), pattern, limit::TEXT);
         let fixed = pattern.strip_suffix('*').unwrap_or(pattern);
         if fixed.is_empty() || fixed.contains('*') {
-            fields.problem(field, "may have one '*', at the end of a text");
+            fields.problem(
+                field,
+                "may contain only one '*', at the end of a non-empty prefix",
+            );
         }
     }
     IdentityRule {

@@ -61,7 +61,7 @@ pub(super) fn rotation(request: v1::RotateIdentityKeyRequest) -> Result<Rotation
         (None, false, true) => Ok(Rotation::Revoke),
         _ => Err(error::invalid_field(
             "grace_ms",
-            "activate and revoke exclude it, and each other",
+            "cannot be combined with activate or revoke, and only one of those may be set",
         )),
     }
 }

@@ -51,8 +51,9 @@ pub(super) fn by_key<T>(
     size: u32,
 ) -> Result<(Vec<T>, String), Error> {
     let after = URL_SAFE_NO_PAD.decode(token);
-    let after =
-        after.map_err(|_| error::invalid_field("page_token", "is not a token of this list"))?;
+    let after = after.map_err(|_| {
+        error::invalid_field("page_token", "is not a valid page token for this list")
+    })?;
     let mut rest: Vec<_> = entries
         .filter(|(key, _)| *key.as_bytes() > *after)
         .collect();
@@ -79,7 +80,7 @@ fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<Age>> {
         Some((UnixMs(created_at), id))
     });
     if age.is_none() {
-        fields.problem("page_token", "is not a token of this list");
+        fields.problem("page_token", "is not a valid page token for this list");
     }
     age.map(Some)
 }

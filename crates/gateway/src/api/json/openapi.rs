@@ -17,12 +17,15 @@ use crate::auth::policy::AllowedCallers;
 /// Where each replica serves the document. It has no secrets, and needs no login.
 pub(crate) const PATH: &str = "/openapi.json";
 
-const DESCRIPTION: &str = "Any replica answers any request. `workspace` separates names; empty means `default`. \
-    Fields that end in `_ms` are milliseconds, for dates since 1970. A list has `page_size` entries, 100 by default and \
-    at most 1000; send `next_page_token` as `page_token` until it is empty. Deleting what does not exist is no error.";
+const DESCRIPTION: &str = "Any replica accepts any request. `workspace` selects a namespace, and empty means \
+     `default`. Fields that end in `_ms` are durations in milliseconds, or timestamps in Unix \
+     milliseconds. A list returns up to `page_size` entries, 100 by default and at most 1000. \
+     To get the next page, send `next_page_token` as `page_token`, until it is empty. Deleting \
+     an object that does not exist is not an error.";
 
-const WATCH: &str = "Over HTTP, this is a long poll: the answer is the first bundle of the stream, or a heartbeat \
-    without `bundle` if none comes in time. Repeat it with `known_revision` and `min_generation`.";
+const WATCH: &str = "Over HTTP, this is a long poll. The response is the first bundle of the stream, or a \
+     heartbeat without `bundle` if none arrives in time. Call it again with `known_revision` \
+     and `min_generation`.";
 
 /// Answers a request for the document.
 pub(crate) async fn document() -> Response {
@@ -159,8 +162,8 @@ fn read_token(id: &str, variables: &[&str]) -> Json {
     parameters.extend([
         parameter("workspace", "query", &text, ""),
         parameter("client_id", "query", &text, "Chooses among clients that accept the same identity token."),
-        parameter("wait", "query", &seconds, "Seconds to wait for another token than that of `If-None-Match`."),
-        parameter("If-None-Match", "header", &text, "The `ETag` of the last answer. No older token is returned."),
+        parameter("wait", "query", &seconds, "How many seconds to wait for a token that differs from the one in `If-None-Match`."),
+        parameter("If-None-Match", "header", &text, "The `ETag` of the previous response. An older token is never returned."),
     ]);
     let headers = json!({"ETag": {"schema": text}});
     json!({
@@ -177,7 +180,7 @@ fn read_token(id: &str, variables: &[&str]) -> Json {
                 "headers": headers,
                 "content": {"application/json": {"schema": named("LiveToken")}, "text/plain": {"schema": text}},
             },
-            "304": {"description": "There is no other token yet.", "headers": headers},
+            "304": {"description": "The token has not changed yet.", "headers": headers},
             "default": component("responses", "Error"),
         },
     })
@@ -200,7 +203,7 @@ fn own_schemas() -> [(String, Json); 3] {
         "generation": {"type": "integer", "format": "uint64", "minimum": 0},
     });
     let error = json!({
-        "error": text("The reason: a stable word for programs."),
+        "error": text("The reason for the error, as a stable identifier that programs can match on."),
         "error_description": text("For people."),
         "fields": {"type": "array", "items": named("FieldProblem")},
     });
@@ -221,8 +224,9 @@ fn components(schemas: &Schemas) -> Json {
     let mut parameters = Map::new();
     #[rustfmt::skip]
     let headers = [
-        ("IdempotencyKey", "Idempotency-Key", &key, "A random text. A repeated request gets the first answer, for a day."),
-        ("MinPosition", MIN_POSITION, &number, "The answer contains the write with this position, or is 412."),
+        ("IdempotencyKey", "Idempotency-Key", &key, "A random string. For one day, a retry with the same key gets the original \
+             response."),
+        ("MinPosition", MIN_POSITION, &number, "The response reflects the write at this position, or has status 412."),
         ("CatchUp", CATCH_UP, &one, "The replica first tries to catch up with the leader."),
     ];
     for (id, name, schema, about) in headers {

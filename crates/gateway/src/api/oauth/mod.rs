@@ -76,7 +76,7 @@ async fn answer(
 fn encode(token: &LiveToken, is_exchange: bool) -> Result<Response, Error> {
     let value = token.value().and_then(|value| value.expose_str());
     let body = TokenResponse {
-        access_token: value.ok_or_else(|| error::internal("the token is not a text"))?,
+        access_token: value.ok_or_else(|| error::internal("the token is not valid UTF-8"))?,
         token_type: "Bearer",
         expires_in: token.expiry.map(|(left, _)| left.as_secs()),
         scope: [token.provider.as_str(), "/", token.key.as_str()].concat(),

@@ -216,7 +216,10 @@ fn client_login(form: &Form, connection: &Credentials) -> Result<ClientLogin, Er
                 "the client did not authenticate; send client_id and client_secret",
             )),
         },
-        _ => Err(invalid_field("client", "authenticates by several methods")),
+        _ => Err(invalid_field(
+            "client",
+            "uses more than one authentication method",
+        )),
     }
 }
 

@@ -110,8 +110,10 @@ pub(crate) fn check_new(
     let issuers: BTreeSet<_> = own.map(|rule| &rule.identity.issuer).collect();
     if issuers.len() >= limit::ISSUERS && !issuers.contains(&new.issuer) {
         let max = limit::ISSUERS;
-        let message =
-            format!("a workspace may name {max} issuers; delete the clients and sandboxes of one");
+        let message = format!(
+            "the identity rules of a workspace may use at most {max} issuers; delete the \
+             clients and sandboxes that use one of them"
+        );
         return Err(error::new(Reason::WorkspaceFull, message));
     }
     check_against(all(state), workspace, new, edits)

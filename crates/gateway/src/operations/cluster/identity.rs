@@ -67,7 +67,8 @@ impl Operations {
             (None, Some(_)) => Some(self.new_issuer_key().await?),
             (Some(old), Some(new)) if old.url != *new && users > 0 && !is_forced => {
                 return Err(refused(format!(
-                    "the trusts of {users} credentials name the issuer {}; add trusts for the new one, then give --force",
+                    "the trust policies of {users} credentials refer to the issuer {}; make \
+                     them trust the new issuer, then use --force",
                     old.url
                 )));
             }

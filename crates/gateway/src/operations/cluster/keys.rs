@@ -127,7 +127,9 @@ fn needed_for(state: &State, peers: &MemberStatuses, name: &str) -> Vec<String> 
     }
     // Until a replica has purged its log, its disk can contain older wrappings.
     let (_, not_purged) = partition(state, peers, |peer| peer.purged >= Some(rewrapped));
-    let reason = |id| format!("replica {id} may still have data keys under it on its disk");
+    let reason = |id| {
+        format!("replica {id} may still have data keys on its disk that are encrypted with it")
+    };
     not_purged.iter().map(reason).collect()
 }
 
@@ -206,7 +208,7 @@ mod tests {
     #[test]
     fn a_kek_is_needed_until_nothing_on_any_disk_is_wrapped_by_it() {
         let wraps = "it wraps data key 1";
-        let disk = "replica 2 may still have data keys under it on its disk";
+        let disk = "replica 2 may still have data keys on its disk that are encrypted with it";
         let next: (&[&str], u64) = (&["new", "old"], 0);
         // No rotation.
         check("old", 0, &[(&["old"], 0)], &[("old", wraps)]);

@@ -160,12 +160,12 @@ impl Operations {
                 .connection(connector.id, &grant.user)
                 .and_then(|known| state.sole_credential(known));
             let problem = if token.expose().starts_with(CODE.as_bytes()) {
-                Some("is no refresh token".to_owned())
+                Some("is not a valid refresh token".to_owned())
             } else if users
                 .insert(prints[0].0, grant.user.clone())
                 .is_some_and(|u| u != grant.user)
             {
-                Some("is also that of another user".to_owned())
+                Some("is the same as that of another user".to_owned())
             } else if known.is_none_or(|known| known.is_failed_login()) {
                 known_elsewhere(&state, workspace, &credential, &config, &prints)
                     .map(|why| format!("is refused: {why}"))

@@ -57,7 +57,7 @@ impl Operations {
                 match operations.ports.proposer.propose(command).await {
                     Ok(answer) => drop(operations.replica.reach(answer.position).await),
                     Err(error) => {
-                        tracing::debug!(%error, "cannot make a connection due yet");
+                        tracing::debug!(%error, "cannot schedule the mint of a connection yet");
                         tokio::time::sleep(REPEAT / 2).await;
                     }
                 }

@@ -36,7 +36,7 @@ pub(crate) fn any_web_address(text: &str) -> Result<Url, &'static str> {
     let url = url.ok_or("must be an https URL")?;
     match url.username().is_empty() && url.password().is_none() && url.fragment().is_none() {
         true => Ok(url),
-        false => Err("must have no user and no fragment"),
+        false => Err("must not contain a user name or a fragment"),
     }
 }
 

@@ -257,5 +257,5 @@ fn ending(
 }
 
 fn parse(url: &str) -> Result<Url, Error> {
-    Url::parse(url).map_err(|_| error::internal("a stored login has an address that is no URL"))
+    Url::parse(url).map_err(|_| error::internal("a stored login has an invalid URL"))
 }

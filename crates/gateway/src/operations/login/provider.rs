@@ -108,7 +108,7 @@ impl Operations {
             return Err(invalid());
         };
         if *operator != call.caller.to_string() {
-            let message = "another operator has made the link, so the login was discarded";
+            let message = "the link was created by another operator, so the login was discarded";
             return Err(error::new(Reason::WrongUser, message));
         }
         let (subject, mut change) = decode(request)?;

@@ -225,7 +225,7 @@ impl Operations {
             let (operations, permit) = (Arc::clone(self), permit.clone());
             tokio::spawn(async move {
                 if let Err(error) = operations.propose(&permit, command).await {
-                    tracing::debug!(%error, "cannot make a mint due early");
+                    tracing::debug!(%error, "cannot schedule an early mint");
                 }
             });
         }

@@ -227,7 +227,7 @@ fn choose(
             let names = names.map(|found| format!("{}/{}", found.provider.name, found.key));
             let names = names.collect::<Vec<_>>().join(", ");
             let message =
-                format!("the request fits several credentials; name one of them: {names}");
+                format!("the request matches several credentials; name one of them: {names}");
             Err(error::new(Reason::AmbiguousCredential, message))
         }
         (None, _) => Err(error::new(

@@ -116,8 +116,8 @@ impl DryRun {
             None => self.skipped(
                 "mint",
                 format!(
-                    "{strategy} uses its material up, so a dry run never sends it; `evermint \
-                     provider rotate --wait` mints"
+                    "{strategy} consumes its material, so a dry run never sends it; use \
+                     `evermint provider rotate --wait` to test a real mint"
                 ),
             ),
         }
@@ -166,7 +166,7 @@ impl Operations {
     fn try_value(&self, credential: &Credential, run: &mut DryRun) -> Result<(), Error> {
         const STEP: &str = "value";
         let Some(value) = &credential.value else {
-            let remedy = "`evermint provider update --credential` sets one";
+            let remedy = "set one with `evermint provider update --credential`";
             run.step(STEP, DryRunOutcome::Failed, "there is no value", remedy);
             return Ok(());
         };

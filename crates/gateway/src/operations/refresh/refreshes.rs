@@ -112,7 +112,7 @@ impl Operations {
                 .open_material(known)
                 .is_ok_and(|secrets| !has_refresh_token(&secrets))
         {
-            let message = "the credential has no refresh token, so only a login brings a new token";
+            let message = "the credential has no refresh token; log in again to get a new token";
             return Err(error::new(
                 crate::reason::Reason::FailedPrecondition,
                 message,

@@ -51,7 +51,7 @@ impl Set {
         }
         if !other.is_empty() {
             changes.warnings.push(format!(
-                "belongs to the set {other}, and only that prunes it; --adopt moves it"
+                "belongs to the set {other}, so only that set can prune it; --adopt moves it"
             ));
         } else if is_named(own) {
             changes

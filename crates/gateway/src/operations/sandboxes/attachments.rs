@@ -71,7 +71,9 @@ impl Operations {
         attachment.narrowed = self.narrowed(&provider, None, terms.narrow, &sandbox.name)?;
         if attachment.narrowed.is_none() && sandbox.attachment(provider.id).narrowed.is_some() {
             let message = format!(
-                "provider {} is narrowed for this sandbox, and these terms would give it the whole token; repeat the narrowing, or detach the provider first",
+                "provider {} is narrowed for this sandbox, and attaching it without --narrow \
+                 would give the sandbox the unrestricted token; repeat the --narrow options, or \
+                 detach the provider first",
                 provider.name
             );
             return Err(error::new(Reason::FailedPrecondition, message));
@@ -80,7 +82,8 @@ impl Operations {
             && sandbox.attachment(provider.id).rules.restrict()
         {
             let message = format!(
-                "provider {} has rules for this sandbox, and these terms would remove them; repeat the rules, or give the access full",
+                "provider {} has rules for this sandbox, and attaching it without rules would \
+                 remove them; repeat the rules, or use --access full to remove them",
                 provider.name
             );
             return Err(error::new(Reason::FailedPrecondition, message));
@@ -108,7 +111,7 @@ impl Operations {
                 };
                 (
                     Command::SetAttachment(Box::new(former)),
-                    "keeps its former terms",
+                    "stays attached with its previous settings",
                 )
             } else {
                 (
@@ -237,7 +240,8 @@ impl Operations {
         let narrowing =
             narrowing.map_err(|e| error::invalid_field(&entry("narrow", &e.field), &e.problem))?;
         if narrowing.by == NarrowBy::Grant && self.ends_old_token(&self.state(), &parent) {
-            let problem = "is not possible: this issuer ends a token when it mints the next one";
+            let problem =
+                "is not possible: this issuer invalidates a token when it mints the next one";
             return Err(error::invalid_field("narrow", problem));
         }
         let key = parent.id.key.clone();
@@ -297,7 +301,10 @@ fn allowed(
     }
     let keys = spec.keys.join(", ");
     if given.is_empty() {
-        return Err(wrong(BY, &format!("takes nothing away; add one of {keys}")));
+        return Err(wrong(
+            BY,
+            &format!("does not narrow the token by itself; add one of {keys}"),
+        ));
     }
     let mut values = BTreeMap::new();
     for (written, value) in given {
@@ -309,7 +316,9 @@ fn allowed(
         if !spec.keys.iter().any(|known| known == key) {
             return Err(wrong(
                 &written,
-                &format!("is not a key of this provider; it can narrow {keys}"),
+                &format!(
+                    "is not a key by which this provider can be narrowed; it can narrow {keys}"
+                ),
             ));
         }
         if values.insert(key.to_owned(), value).is_some() {

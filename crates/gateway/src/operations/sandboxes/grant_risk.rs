@@ -35,8 +35,8 @@ impl Operations {
         (is_first && !is_known).then(|| {
             format!(
                 "this narrowing uses the refresh token of provider {}: some issuers then narrow \
-                 the whole grant, and a lost answer can end it; `--narrow by=token-exchange` \
-                 avoids both where the issuer supports it",
+                 the whole grant, and a lost response can invalidate the grant; `--narrow \
+                 by=token-exchange` avoids both risks if the issuer supports it",
                 provider.name
             )
         })

@@ -91,7 +91,9 @@ impl Operations {
     ) -> Result<SignedToken, Error> {
         let (claims, permit) = call.require_sandbox()?;
         let signed = claims.signed.ok_or_else(|| {
-            error::denied("the platform of the sandbox renews its identity token, not the cluster")
+            error::denied(
+                "an identity token is renewed by the sandbox's platform, not by the cluster",
+            )
         })?;
         let sandbox = self.state().sandboxes.get(&claims.sandbox).cloned();
         let sandbox = sandbox.ok_or(TokenError::Unknown)?;
@@ -114,8 +116,12 @@ impl Operations {
             match operations.propose(&permit, command).await {
                 // The command reports a change only if it finds a second holder.
                 Ok(written) if written.result => {
-                    tracing::warn!({ names::SANDBOX } = %sandbox, from = permit.origin().from,
-                        "two holders renew the same sandbox token; if it was stolen, `evermint sandbox revoke`");
+                    tracing::warn!(
+                        { names::SANDBOX } = %sandbox,
+                        from = permit.origin().from,
+                        "two holders renew the same sandbox token; if it was stolen, run \
+                         `evermint sandbox revoke`"
+                    );
                 }
                 Ok(_) => {}
                 Err(error) => {

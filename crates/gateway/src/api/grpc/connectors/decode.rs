@@ -123,7 +123,7 @@ pub(super) fn page_token(fields: &mut RequestValidator, token: &str) -> Option<U
     let decoded = URL_SAFE_NO_PAD.decode(token).ok();
     let user = decoded.and_then(|bytes| String::from_utf8(bytes).ok()?.parse().ok());
     if user.is_none() && !token.is_empty() {
-        fields.problem("page_token", "is not a token of this list");
+        fields.problem("page_token", "is not a valid page token for this list");
     }
     user
 }

@@ -4,7 +4,7 @@ use evermint_core::credential::{Credential, Doubt, Phase, Refresh, Verdict};
 use evermint_core::state::State;
 use evermint_proto::v1;
 
-const ON_TRIAL: &str = "the grant that works stays until this configuration has minted";
+const ON_TRIAL: &str = "the previous grant is kept until this configuration has minted a token";
 
 const PENDING: &str =
     "a change is pending; the stored configuration stays in use until the new one has minted";
@@ -56,8 +56,10 @@ pub(crate) fn complete(
         status.failures = 1;
         if status.cause.is_empty() {
             let cause = &rejected.cause;
-            status.cause =
-                format!("a change did not mint, and the grant that works stays: {cause}");
+            status.cause = format!(
+                "a change was rejected because it did not mint, and the previous grant \
+                 stays in use: {cause}"
+            );
             REJECTED.clone_into(&mut status.remedy);
         }
     }

@@ -18,7 +18,8 @@ pub(super) fn warn(
     let right = option(found.profile().corrected_replay(credential)?);
     let stored = option(credential.refresh.as_ref()?.config.replay);
     let cause = format!(
-        "the replay policy {stored} is wrong for {}, whose profile has {right}: a lost answer can end the grant",
+        "the replay policy {stored} is wrong for {}, whose profile has {right}: a lost response \
+         can invalidate the grant",
         provider.kind
     );
     let workspace = match provider.workspace.as_str() {

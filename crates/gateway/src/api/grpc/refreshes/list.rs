@@ -87,7 +87,7 @@ fn decode(fields: &mut RequestValidator, token: &str) -> Option<Option<Credentia
         })
     });
     if last.is_none() {
-        fields.problem("page_token", "is not a token of this list");
+        fields.problem("page_token", "is not a valid page token for this list");
     }
     last.map(Some)
 }

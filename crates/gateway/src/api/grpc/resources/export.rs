@@ -43,7 +43,7 @@ pub(super) fn page(
         [""] => None,
         [workspace, kind, name] => Some((workspace, kind, name)),
         _ => {
-            fields.problem("page_token", "is not from this list");
+            fields.problem("page_token", "is not a valid page token for this list");
             None
         }
     };

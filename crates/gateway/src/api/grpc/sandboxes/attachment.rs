@@ -44,7 +44,7 @@ pub(crate) fn decode(fields: &mut RequestValidator, given: v1::Attachment) -> Te
     if access == Some(AccessLevel::Full) && !rules.allow.is_empty() {
         fields.problem(
             "rules",
-            "would have no effect with the access full; leave out one of them",
+            "would have no effect with --access full; leave out one of them",
         );
     }
     Terms {
