@@ -213,7 +213,17 @@ impl Replica for ServerState {
         request: Request<wire::ReadIndexRequest>,
     ) -> Result<Response<wire::LogEnd>, Status> {
         let (_, extensions, request) = request.into_parts();
-        let local = self.authorize(&extensions, request.envelope.as_ref(), MessageKind::Call)?;
+        let envelope = request.envelope.as_ref();
+
+        // A copy of this replica asks whether the original runs. A replica that has just joined has to respond too,
+        // although its own state does not list it as a member yet.
+        let kind = if envelope.is_some_and(|envelope| envelope.from == envelope.to) {
+            MessageKind::Survey
+        } else {
+            MessageKind::Call
+        };
+        let local = self.authorize(&extensions, envelope, kind)?;
+
         let end = quorum_read::log_end(local).await;
         let (next_index, _) = end.ok_or_else(|| stopped("the replica is stopping"))?;
         let from = ReplicaId(request.envelope.map_or(0, |e| e.from));
