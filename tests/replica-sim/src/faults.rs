@@ -28,6 +28,8 @@ pub enum Fault {
     NoConnectionsOut,
     DamagedDisk,
     RestoredDisk,
+    /// All machines lose power, and any number of them come back with a restored disk.
+    RestoredAfterOutage,
     ReplacedDisk,
     ClonedReplica,
     MisappliedEntry,
@@ -57,6 +59,7 @@ impl Fault {
         Self::RestoredDisk,
         Self::RestoredDisk,
         Self::RestoredDisk,
+        Self::RestoredAfterOutage,
         Self::ReplacedDisk,
         Self::ClonedReplica,
         Self::MisappliedEntry,
@@ -94,7 +97,7 @@ impl World {
             fault,
             Fault::DamagedDisk | Fault::RestoredDisk | Fault::ReplacedDisk
         );
-        if destroys_data && self.spares_a_majority && !self.survives_loss_of(index) {
+        if destroys_data && !self.may_lose_data(index) {
             return;
         }
 
@@ -104,6 +107,10 @@ impl World {
             9_000
         });
         self.inject(fault, index, until);
+    }
+
+    fn may_lose_data(&self, index: usize) -> bool {
+        !self.spares_a_majority || self.survives_loss_of(index)
     }
 
     pub fn machines_in_use(&self) -> Vec<usize> {
@@ -134,6 +141,7 @@ impl World {
                     self.restart_at(index, at);
                 }
             }
+            Fault::RestoredAfterOutage => self.restore_after_outage(),
             Fault::GracefulRestart => {
                 if let Some(process) = &machine.process {
                     process.terminate();
@@ -225,6 +233,19 @@ impl World {
         note(format!("m{index} gets its snapshot {number}"));
         self.overwrite_disk(index, &image.clone(), Loss::Silent);
         self.restart_at(index, until);
+    }
+
+    fn restore_after_outage(&mut self) {
+        for index in self.machines_in_use() {
+            self.stop(index, Crash::PowerCut);
+
+            // The spread is long enough for the first machines to elect a leader without the others.
+            let at = self.some_time_within(20_000);
+            self.restart_at(index, at);
+            if self.may_lose_data(index) && self.rng.random_ratio(2, 3) {
+                self.restore_disk(index, at);
+            }
+        }
     }
 
     pub fn replace_disk(&mut self, index: usize) {

@@ -81,9 +81,17 @@ impl IssuerState {
                 format!("two requests for grant {} overlap", provider.0),
             ));
         }
+
+        // The first tokens have different lifetimes, so that the credentials do not always become due together.
+        let is_first = grant.busy_until == 0;
+        let offset_ms = if is_first {
+            rand::random_range(0..TOKEN_LIFETIME_MS / 3)
+        } else {
+            0
+        };
         grant.busy_until = now() + duration_ms;
 
-        let lifetime = Duration::from_millis(TOKEN_LIFETIME_MS);
+        let lifetime = Duration::from_millis(TOKEN_LIFETIME_MS + offset_ms);
         let mut minted = Minted::new(Secret::new(order.ticket.to_string()), Some(lifetime));
         let Some(token) = order.secrets.get(REFRESH_TOKEN) else {
             return Ok(minted);

@@ -32,6 +32,7 @@ const RECOVERY_MS: u64 = 50_000;
 const AFTERMATH_MS: u64 = 15_000;
 
 pub struct World {
+    seed: u64,
     pub rng: SmallRng,
     pub machines: Vec<Machine>,
     pub network: Network,
@@ -131,6 +132,7 @@ impl World {
         ));
 
         Self {
+            seed,
             network: Network::new(seed, latency_ms, &hosts),
             spares_a_majority: rng.random_ratio(2, 3),
             rng,
@@ -145,10 +147,14 @@ impl World {
     /// Panics if a check fails.
     pub fn run(mut self) {
         self.set_up();
-        if self.machines_in_use().len() >= 3 && self.rng.random_ratio(1, 8) {
-            self.suffer_one_partial_failure();
-        } else {
-            self.suffer_random_faults();
+
+        // The ordinary mix of faults rarely forks a history, and rarely leaves the cluster healthy enough for the checks
+        // of failover and progress. Some seeds therefore concentrate on one family of faults.
+        match self.seed % 16 {
+            7 | 15 => self.suffer_disaster(),
+            3 => self.suffer(&[Fault::BlockedIssuer], 5_000, 8_000),
+            5 | 13 if self.machines_in_use().len() >= 3 => self.suffer_one_partial_failure(),
+            _ => self.suffer_random_faults(),
         }
 
         note("the faults end");
@@ -175,7 +181,22 @@ impl World {
     fn suffer_random_faults(&mut self) {
         let kinds = Fault::choose_kinds(&mut self.rng);
         let mean_gap_ms = *[2_000, 4_000, 8_000].choose(&mut self.rng).unwrap();
-        let mut next_fault_at = self.rng.random_range(3_000..10_000);
+        let first_fault_at = self.rng.random_range(3_000..10_000);
+        self.suffer(&kinds, first_fault_at, mean_gap_ms);
+    }
+
+    /// Few faults strike, and late, so that the disks have long histories and repair has time to act.
+    fn suffer_disaster(&mut self) {
+        self.spares_a_majority = false;
+
+        let mut kinds = Fault::choose_kinds(&mut self.rng);
+        kinds.extend([Fault::RestoredAfterOutage; 10]);
+        let first_fault_at = self.rng.random_range(15_000..30_000);
+        self.suffer(&kinds, first_fault_at, 25_000);
+    }
+
+    fn suffer(&mut self, kinds: &[Fault], first_fault_at: u64, mean_gap_ms: u64) {
+        let mut next_fault_at = first_fault_at;
         while now() < FAULTS_END_MS {
             if now() >= next_fault_at {
                 let fault = *kinds.choose(&mut self.rng).unwrap();
