@@ -64,7 +64,10 @@ pub fn of_environment() -> Proxies {
 /// A warning if the environment names a proxy that no rule uses.
 pub fn unused(rules: &[ProxyRule], setting: &str) -> Option<String> {
     (is_set() && rules.is_empty()).then(|| {
-        format!("HTTPS_PROXY is set but not used; set {setting} to `environment` to use it, or to `*=direct`")
+        format!(
+            "HTTPS_PROXY is set but not used; set {setting} to `environment` to use it, or to \
+             `*=direct`"
+        )
     })
 }
 

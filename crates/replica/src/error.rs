@@ -83,7 +83,7 @@ pub enum Error {
     },
     /// Create a new cluster from a standby.
     #[error(
-        "the only voter lacks committed changes that a standby has, so its disk was set back; stop the standby, and run `evermint cluster recover` on the standby's data directory"
+        "the only voter lacks committed changes that a standby has, so its disk was restored from an older snapshot; stop the standby, and run `evermint cluster recover` on the standby's data directory"
     )]
     SetBack,
     /// The replica was removed from its cluster: wipe its data directory to let it join again.

@@ -177,8 +177,14 @@ impl Stream for ConnectionLimiter {
                     per_address,
                     ..
                 } = self.connections.limits;
-                self.dropped("limit", format_args!(
-                    "{} has met a limit ({connections} in all, {per_address} for one address, fewer during the handshake)", client.ip()));
+                self.dropped(
+                    "limit",
+                    format_args!(
+                        "{} has reached a connection limit ({connections} in total, \
+                         {per_address} per address, and fewer during the handshake)",
+                        client.ip()
+                    ),
+                );
             }
             if let Some(slot) = slot {
                 return Poll::Ready(Some(Ok(LimitedStream::new(io, client, slot))));

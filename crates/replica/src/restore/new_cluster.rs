@@ -109,7 +109,11 @@ pub async fn recover(config: &Config, survivor: &Path) -> Result<Recovered, Erro
         ));
     }
     if survivor.join(LOST_DATA).exists() {
-        missing.push("this replica had lost data, and had not got them back: prefer the directory of another one".to_owned());
+        missing.push(
+            "this replica had lost data and had not caught up yet; if possible, recover from \
+             another replica's directory"
+                .to_owned(),
+        );
     }
     let restarted = begin(config, state, Some(member.replica)).await?;
     Ok(Recovered { restarted, missing })
