@@ -147,11 +147,11 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
 
     // The command line has priority over found values.
     let mut values = found.values;
-    values.extend(given);
-    let config = found.config.into_iter().chain(config).collect();
     if let Some((_, grant)) = found.refresh {
         values.extend(grant.secret);
     }
+    values.extend(given);
+    let config = found.config.into_iter().chain(config).collect();
 
     let (credentials, ends) = statics(values, args.credential_expires_at)?;
     if let Some(key) = ends.keys().next() {

@@ -57,6 +57,35 @@ async fn a_service_accounts_key_file_is_all_that_a_provider_needs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_key_on_the_command_line_wins_over_a_discovered_one() {
+    let site = Site::start().await;
+    let account = site.handle().service_account("robot@example.test").unwrap();
+    let mut key = account.key_file("https://oauth2.googleapis.com");
+    let chosen = site.write("chosen.json", &key.to_string());
+    key["client_email"] = "unknown@example.test".into();
+    let discovered = site.write("discovered.json", &key.to_string());
+
+    let mut create = site.command(&[
+        "provider",
+        "create",
+        "vertex",
+        "--type=google-vertex-ai",
+        "--config=project=p",
+        "--from-existing",
+        &format!("--credential=service_account_json=@{chosen}"),
+    ]);
+    create
+        .env("HOME", site.path())
+        .env("GOOGLE_APPLICATION_CREDENTIALS", &discovered);
+    let created = ran(&mut create, "");
+
+    // The issuer would refuse the discovered account.
+    assert!(created.err.contains("discovered.json"), "{created:#?}");
+    assert_eq!(created.code, Some(0), "{created:#?}");
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_profile_says_what_is_taken_from_the_machine() {
     let site = Site::start().await;
     let create = |kind: &str| {
