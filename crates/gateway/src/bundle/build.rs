@@ -20,7 +20,7 @@ use evermint_proto::v1;
 use evermint_seal::{Context, Keyring, report_key};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
-use zeroize::Zeroizing;
+use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::bundle::{access, encode, service};
 use crate::names;
@@ -194,6 +194,7 @@ fn open_all(
 fn masked(credential: &Credential, mut outputs: Opened) -> Opened {
     let position = credential.value.as_ref().map(|value| value.position);
     for value in outputs.iter_mut().flat_map(BTreeMap::values_mut) {
+        value.zeroize();
         *value = position.unwrap_or_default().to_string();
     }
     outputs
@@ -329,7 +330,9 @@ impl Assembler<'_> {
         let has_variable = |key: &str| part.variables.iter().any(|variable| variable.key == key);
         let token = outputs.map(|outputs| {
             let mut token = encode_token(&part.credential, &part.attachment, outputs);
-            token.values.retain(|key, _| has_variable(key));
+            for (_, mut unused) in token.values.extract_if(.., |key, _| !has_variable(key)) {
+                unused.zeroize();
+            }
             token
         });
 
