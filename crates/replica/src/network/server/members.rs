@@ -25,7 +25,7 @@ use crate::network::{heartbeat, quorum_read, settle};
 use crate::raft::stored::{
     Members, UnreadableBytes, from_wire, to_wire, vote_from_wire, vote_to_wire,
 };
-use crate::raft::{Snapshot, SnapshotMeta, TypeConfig, propose};
+use crate::raft::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote, propose};
 use crate::storage::snapshot::{Assembly, SnapshotData};
 
 #[tonic::async_trait]
@@ -140,6 +140,9 @@ impl Replica for ServerState {
         let data =
             received.map_err(|_| Status::deadline_exceeded("the snapshot took too long"))??;
         check_history(local, header.vote, header.last, Some(History::of(&data.0)))?;
+        if let Some(end) = meta.last_log_id {
+            discard_superseded_entries(local, vote, end).await?;
+        }
 
         let snapshot = Snapshot {
             meta,
@@ -378,6 +381,36 @@ fn check_history(
         local.trust.suspicion.notify_one();
         return Err(conflicting_history());
     }
+    Ok(())
+}
+
+/// Removes the uncommitted entries that come before the `end` of a snapshot, but are from a later term.
+///
+/// A leader that was deposed before it could commit leaves such entries. openraft truncates the log only if it reaches the
+/// snapshot's index, but both openraft and our log store assume that a snapshot never lowers the last log id.
+async fn discard_superseded_entries(local: &Local, vote: Vote, end: LogId) -> Result<(), Status> {
+    let log = &local.trust.log;
+    let is_superseded = |id: &LogId| id.index < end.index && id.leader_id > end.leader_id;
+    let Some(mut first) = log.last().map(LogId::from).filter(is_superseded) else {
+        return Ok(());
+    };
+
+    let first_uncommitted = log.committed().map_or(0, |id| id.index + 1);
+    log.for_each(first_uncommitted, first.index, |entries| {
+        let ids = entries.iter().map(|entry| entry.log_id);
+        first = ids.filter(is_superseded).fold(first, LogId::min);
+        Ok(())
+    })
+    .map_err(stopped)?;
+
+    // An append whose previous entry does not match makes Raft truncate the log there, provided that the vote is current.
+    let mismatch = AppendEntriesRequest {
+        vote,
+        prev_log_id: Some(LogId::new(end.leader_id, first.index)),
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    local.raft.append_entries(mismatch).await.map_err(stopped)?;
     Ok(())
 }
 
