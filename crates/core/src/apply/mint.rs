@@ -220,6 +220,7 @@ impl Tx<'_> {
         credential.touched = self.stamp.position;
         settle(&mut credential, ticket.id, TicketEnd::Committed(generation));
 
+        let is_login = refresh.is_logging_in();
         refresh.material.extend(mint.new_material.clone());
         self.after_commit(&mut refresh, &ticket, mint);
         let sent_at = self.state.date(ticket.granted_at);
@@ -244,10 +245,14 @@ impl Tx<'_> {
         self.record_success(&mut refresh, &ticket, mint);
 
         credential.refresh = Some(refresh);
+        let connector_of_login = is_login.then(|| credential.client_holder());
         self.put_credential(credential);
         self.audit_mint(id, &ticket, MintEnd::Committed(generation));
         self.apply_waiting(id);
         self.continue_test(id);
+        if let Some(holder) = connector_of_login {
+            self.replace_lost_testers(&holder);
+        }
         Ok(Done::Committed(generation))
     }
 

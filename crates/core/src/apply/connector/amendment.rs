@@ -8,7 +8,12 @@ use crate::apply::provider::check_count;
 use crate::command::{
     AmendConnector, Done, NewRefresh, Outcome, Refusal, Rollout, UpdateConnector,
 };
+use crate::credential::Credential;
 use crate::id::CredentialId;
+use crate::shared_grant::GrantToken;
+
+/// How many connections take over a test. With several, one user's revoked grant cannot decide it.
+const REPLACEMENT_TESTERS: usize = 3;
 
 impl Tx<'_> {
     pub(crate) fn amend_connector(&mut self, command: &AmendConnector) -> Outcome {
@@ -63,7 +68,49 @@ impl Tx<'_> {
             self.reschedule_connections(update, false);
         }
         self.wake_tester(&holder);
+        self.replace_lost_testers(&holder);
         Ok(Done::Version(connector.version))
+    }
+
+    /// Hands the test of a pending amendment to other users if all of its testers have left. The amendment would
+    /// otherwise stay pending for as long as the stored client works.
+    pub(crate) fn replace_lost_testers(&mut self, holder: &CredentialId) {
+        if self.state.pending_of(holder).is_none() || self.state.tester_of(holder).is_some() {
+            return;
+        }
+
+        let testers: Vec<_> = self
+            .state
+            .connections_of(holder.provider, "")
+            .filter_map(|connection| self.state.sole_credential(connection))
+            .filter(|credential| self.can_test(credential))
+            .map(|credential| credential.id.provider)
+            .take(REPLACEMENT_TESTERS)
+            .collect();
+        if testers.is_empty() {
+            return;
+        }
+
+        self.update_pending(holder, |pending| {
+            pending.testers = testers;
+            pending.attempts = 0;
+            pending.refusal = None;
+        });
+        self.wake_tester(holder);
+    }
+
+    /// Whether the next mint of a connection sends a refresh token to the issuer, with the connector's client.
+    fn can_test(&self, connection: &Credential) -> bool {
+        let Some(refresh) = &connection.refresh else {
+            return false;
+        };
+        let token = refresh.granted.as_ref().and_then(|granted| granted.token);
+        let has_refresh_token =
+            !refresh.is_logging_in() && !matches!(token, Some(GrantToken::Access(_)));
+
+        has_refresh_token
+            && connection.has_working_grant()
+            && !self.state.has_former_client(connection)
     }
 
     /// Applies a changed client without a test.

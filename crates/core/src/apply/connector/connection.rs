@@ -88,6 +88,7 @@ impl Tx<'_> {
         let connector = self.connector(command.connector)?;
         check_count("grants", command.grants.len(), BATCH_MAX)?;
         let template = self.template_config(&connector)?;
+        let holder = self.sole_credential(&connector)?.id;
         let mut users = BTreeSet::new();
         for grant in &command.grants {
             if self.state.has(Feature::ConnectionCleanup)
@@ -122,6 +123,7 @@ impl Tx<'_> {
             let (workspace, name, count) = (&connector.workspace, &connector.name, users.len());
             let object = format_args!("{workspace}/{name} users={count}");
             self.audit_change("import-connections", object);
+            self.replace_lost_testers(&holder);
         }
         let count = u32::try_from(users.len()).unwrap_or(u32::MAX);
         Ok(Done::Imported(count))
@@ -158,6 +160,7 @@ impl Tx<'_> {
                 pending.refusal = None;
             });
             self.wake_tester(&holder);
+            self.replace_lost_testers(&holder);
         }
         changed(true)
     }

@@ -94,6 +94,42 @@ fn a_mint_with_the_stored_secret_tells_a_dead_grant_from_a_wrong_secret() {
     assert_eq!(stored(&w), ("s-2", "s-2", 0));
 }
 
+fn disconnect_testers(w: &mut World) {
+    for user in [1, 2] {
+        w.done(Command::DeleteConnection(DeleteConnection {
+            id: ProviderId(user),
+            material: BTreeMap::new(),
+            keeps_grant: true,
+            endpoint: None,
+        }));
+    }
+}
+
+#[test]
+fn another_user_tests_the_secret_when_all_testers_disconnect() {
+    let mut w = with_users(&[Granted::default(), Granted::default(), Granted::default()]);
+    give(&mut w, "s-2");
+    disconnect_testers(&mut w);
+
+    // The issuer accepts both secrets, so no failure forces a mint to try the new one.
+    mint_at(&mut w, 3, |_| None);
+    assert_eq!(stored(&w), ("s-2", "s-2", 0));
+}
+
+#[test]
+fn a_user_who_connects_later_tests_the_secret_if_nobody_else_is_left() {
+    let mut w = two_users();
+    give(&mut w, "s-2");
+    disconnect_testers(&mut w);
+
+    log_in(&mut w);
+    mint(&mut w, 900);
+    assert_eq!(stored(&w), ("s-1", "", 1));
+
+    mint_at(&mut w, 1, |_| None);
+    assert_eq!(stored(&w), ("s-2", "s-2", 0));
+}
+
 #[test]
 fn a_secret_that_only_causes_server_errors_is_given_up() {
     let mut w = two_users();
