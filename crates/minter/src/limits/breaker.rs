@@ -93,6 +93,11 @@ impl Breaker {
         !matches!(self.state, BreakerState::Closed { .. })
     }
 
+    /// Whether a request is testing the issuer right now.
+    pub(crate) fn is_probing(&self) -> bool {
+        matches!(self.state, BreakerState::Probing { .. })
+    }
+
     /// The issuer answered a request. Returns whether that closed the breaker.
     pub(crate) fn succeeded(&mut self) -> bool {
         let was_open = self.is_open();

@@ -76,6 +76,11 @@ const WAIT_MAX: Duration = Duration::from_secs(3600);
 /// How often a waiting mint checks whether the circuit breaker has opened.
 const OUTAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
+/// How long a request waits for the result of another request's probe, and how often it checks. An issuer that has
+/// recovered usually responds well within this time.
+const PROBE_WAIT: Duration = Duration::from_secs(2);
+const PROBE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// At their rate limits, all issuers admit mints at the same moments, with this interval. Mints that start together share
 /// messages and syncs. A longer interval saves more CPU time, but its larger groups delay reads.
 const GROUP_INTERVAL: Duration = Duration::from_millis(100);
@@ -180,6 +185,24 @@ impl IssuerLimiter {
     /// Whether the issuer did not answer the last requests.
     pub(crate) fn is_down(&self) -> bool {
         locked(&self.breaker).is_open()
+    }
+
+    /// Like [`enter`](Self::enter), but first waits briefly for a probe that is in flight. Of two logins directly after
+    /// an outage, one would otherwise fail because the other one is the probe.
+    pub(crate) async fn enter_after_probe(
+        self: Arc<Self>,
+        max_wait: Duration,
+    ) -> Result<IssuerPermit, LimitError> {
+        let began = Instant::now();
+        while self.is_probing() && began.elapsed() < max_wait.min(PROBE_WAIT) {
+            sleep(PROBE_POLL_INTERVAL).await;
+        }
+
+        self.enter(max_wait.saturating_sub(began.elapsed())).await
+    }
+
+    fn is_probing(&self) -> bool {
+        locked(&self.breaker).is_probing()
     }
 
     /// Waits until the request is admitted, at most for `max_wait`.
@@ -350,6 +373,26 @@ mod tests {
         .await;
         assert_eq!(most.load(Ordering::SeqCst), 3);
         assert_eq!(began.elapsed(), Duration::from_secs(4));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_during_a_probe_is_admitted_only_if_the_probe_succeeds() {
+        for has_recovered in [true, false] {
+            let limiters = limiters(|c| c.breaker_failures = 1);
+            limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+            limiters.of("a").expedite();
+            let probe = limiters.of("a").enter(LONG_WAIT).await.unwrap();
+
+            let second = tokio::spawn(limiters.of("a").enter_after_probe(LONG_WAIT));
+            sleep(Duration::from_millis(300)).await;
+            if has_recovered {
+                probe.succeeded();
+            } else {
+                probe.failed();
+            }
+
+            assert_eq!(second.await.unwrap().is_ok(), has_recovered);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -185,7 +185,7 @@ impl Transport {
 
         // After a longer wait, too little time is left for the response, and a single-use token could be lost.
         let max_wait = deadline.remaining() / 2;
-        match within_deadline(deadline, limiter.enter(max_wait)).await {
+        match within_deadline(deadline, limiter.enter_after_probe(max_wait)).await {
             Some(Ok(permit)) => Ok(permit),
             Some(Err(limited)) => Err(unsent_by_limit(issuer, limited)),
             None => Err(unsent(format!(
