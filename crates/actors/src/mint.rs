@@ -210,8 +210,13 @@ async fn with_ticket(app: &AppState, task: &MintTask) -> Result<MintTask, Failur
     app.view
         .reached(task.granted_by, task.deadline.budget / 2)
         .await;
+
+    // The wait has used part of the ticket's time. A request that starts too late could spend a single-use token on a
+    // response that arrives after the deadline.
+    let has_room = task.deadline.has_room(app.now().clocks);
     let state = app.view.state();
-    if let Some(credential) = state.credentials.get(&task.credential.id)
+    if has_room
+        && let Some(credential) = state.credentials.get(&task.credential.id)
         && let Some(ticket) = credential
             .ticket()
             .filter(|ticket| ticket.id == task.ticket)

@@ -217,3 +217,37 @@ async fn an_answer_of_an_earlier_session_is_revoked_with_the_rest() {
     assert_eq!(revoked.last().unwrap().tokens, ["late"]);
     assert!(tree.shutdown(Duration::from_secs(60)).await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_ticket_that_reaches_its_owner_late_is_used_only_if_half_of_its_time_is_left() {
+    use evermint_core::version::FEATURE_LEVEL;
+
+    for (percent_elapsed, attempts) in [(10, 1), (60, 2)] {
+        let w = World::new([mints()]);
+        w.cluster
+            .apply(Command::RaiseFeatureLevel(RaiseFeatureLevel {
+                level: FEATURE_LEVEL,
+            }));
+        let id = w.grant(1);
+
+        // The leader grants the ticket, but the log entry does not reach this replica yet.
+        w.cluster.hold();
+        let tree = w.tree().await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let state = w.cluster.committed();
+        let ticket = state.credentials[&id].ticket().unwrap();
+        assert_eq!(w.minter.orders().len(), 0);
+
+        let budget = Duration::from_millis(ticket.ttl_ms - state.settings().ticket_margin_ms);
+        w.cluster.push_clock(budget * percent_elapsed / 100);
+        w.cluster.release();
+
+        w.generation(&id, 1).await;
+        assert_eq!(w.minter.orders().len(), 1);
+        assert_eq!(
+            w.cluster.state().credentials[&id].attempt,
+            Attempt(attempts)
+        );
+        assert!(tree.shutdown(Duration::from_secs(60)).await);
+    }
+}
