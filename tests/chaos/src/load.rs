@@ -231,6 +231,11 @@ async fn care(mut operator: Operator, stop: watch::Receiver<bool>) {
 /// Checks every credential once. Returns how many had lost their grant.
 pub async fn look_after(operator: &mut Operator, world: &Arc<World>) -> usize {
     use evermint_proto::v1::Verdict;
+
+    // Two carers that saw the same lost grant would both replace it, and the checks would count two losses.
+    static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let _turn = ONE_AT_A_TIME.lock().await;
+
     let mut lost = 0;
     for credential in &world.credentials {
         let status = world.refresh_status(credential).await;
