@@ -117,8 +117,8 @@ mod tests {
         let in_days = |days: u64| now + DAY * u32::try_from(days).unwrap();
         for (days, said, todo) in [
             (31, "", ""),
-            (30, "material b expires in 30 days", "in time"),
-            (8, "material b expires in 8 days", "in time"),
+            (30, "material b expires in 30 days", "before it expires"),
+            (8, "material b expires in 8 days", "before it expires"),
             (7, "material b expires in 7 days", "now"),
             (1, "material b expires in 1 day", "now"),
             (0, "material b has expired", "now"),

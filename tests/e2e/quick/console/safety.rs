@@ -16,7 +16,7 @@ fn a_replica_does_not_start_with_a_reachable_console_that_lacks_tls_or_a_login()
     for (settings, problem) in [
         (&["--admin-token-file=token"][..], "would have no TLS"),
         (&tls, "would have no authentication"),
-        (&api_tls, "would have no login"),
+        (&api_tls, "would have no authentication"),
         (&tls[..1], "belong together"),
     ] {
         let dir = tempfile::tempdir().unwrap();

@@ -15,12 +15,16 @@ fn two_users() -> World {
 
 /// Changes the secret, and the name of the app along with it.
 fn give(w: &mut World, secret: &str) {
+    give_with_testers(w, secret, &[1, 2]);
+}
+
+fn give_with_testers(w: &mut World, secret: &str, testers: &[u128]) {
     let mut update = UpdateConnector {
         template: Some(material(&[("client_secret", secret)])),
         ..update(w)
     };
     update.connector.app_name = secret.to_owned();
-    let rollout = Rollout::TestedBy(vec![ProviderId(1), ProviderId(2)]);
+    let rollout = Rollout::TestedBy(testers.iter().copied().map(ProviderId).collect());
     w.done(Command::AmendConnector(Box::new(AmendConnector {
         update,
         changed: ["client_secret".to_owned()].into(),
@@ -94,7 +98,7 @@ fn a_mint_with_the_stored_secret_tells_a_dead_grant_from_a_wrong_secret() {
     assert_eq!(stored(&w), ("s-2", "s-2", 0));
 }
 
-fn disconnect_testers(w: &mut World) {
+fn disconnect_first_two(w: &mut World) {
     for user in [1, 2] {
         w.done(Command::DeleteConnection(DeleteConnection {
             id: ProviderId(user),
@@ -109,7 +113,7 @@ fn disconnect_testers(w: &mut World) {
 fn another_user_tests_the_secret_when_all_testers_disconnect() {
     let mut w = with_users(&[Granted::default(), Granted::default(), Granted::default()]);
     give(&mut w, "s-2");
-    disconnect_testers(&mut w);
+    disconnect_first_two(&mut w);
 
     // The issuer accepts both secrets, so no failure forces a mint to try the new one.
     mint_at(&mut w, 3, |_| None);
@@ -118,9 +122,10 @@ fn another_user_tests_the_secret_when_all_testers_disconnect() {
 
 #[test]
 fn a_user_who_connects_later_tests_the_secret_if_nobody_else_is_left() {
+    // The fixture's next login reuses the id 1, so that must not be a tester's.
     let mut w = two_users();
-    give(&mut w, "s-2");
-    disconnect_testers(&mut w);
+    give_with_testers(&mut w, "s-2", &[2]);
+    disconnect_first_two(&mut w);
 
     log_in(&mut w);
     mint(&mut w, 900);
