@@ -33,8 +33,8 @@ pub(crate) struct Digests {
 enum Compared {
     /// The states are equal up to this log index.
     EqualUpTo(u64),
-    /// The states differ since this log index, or an earlier one.
-    DifferentSince(u64),
+    /// The states were found to differ from the first to the last of these log indexes.
+    Different { first: u64, last: u64 },
 }
 
 /// The replica that has to stop.
@@ -80,22 +80,29 @@ impl Digests {
         }
 
         let since = match self.compared.get(&from) {
-            Some(Compared::DifferentSince(since)) => *since,
+            Some(Compared::Different { first, .. }) => (*first).min(theirs.index),
             Some(Compared::EqualUpTo(_)) | None => {
                 tracing::error!(replica = %from, index = theirs.index, "the states of the leader and of a replica differ");
                 theirs.index
             }
         };
-        self.compared.insert(from, Compared::DifferentSince(since));
+        let difference = Compared::Different {
+            first: since,
+            last: theirs.index,
+        };
+        self.compared.insert(from, difference);
 
+        // Both sides are counted at one log index, the one at which the sender began to differ.
         let mut equal = BTreeSet::from([me]);
         let mut different = BTreeSet::new();
         for (replica, compared) in &self.compared {
             match compared {
-                Compared::DifferentSince(_) => different.insert(*replica),
+                Compared::Different { first, last } if (*first..=*last).contains(&since) => {
+                    different.insert(*replica)
+                }
                 Compared::EqualUpTo(index) if *index >= since => equal.insert(*replica),
-                // It was compared before the difference arose, so it may be on either side.
-                Compared::EqualUpTo(_) => false,
+                // It may be on either side at that index. A restart or a snapshot can have repaired an earlier difference.
+                Compared::Different { .. } | Compared::EqualUpTo(_) => false,
             };
         }
 
@@ -173,6 +180,28 @@ mod tests {
         let mut two = leader();
         assert_eq!(two.compare(ME, A, at(5, 1), &voters(3)), None);
         assert_eq!(two.compare(ME, B, at(5, 1), &voters(3)), Some(Differs::Own));
+    }
+
+    #[test]
+    fn replicas_that_differed_at_separate_times_are_no_majority() {
+        let mut repaired = leader();
+        let mut unrepaired = leader();
+        for leader in [&mut repaired, &mut unrepaired] {
+            assert_eq!(leader.compare(ME, A, at(3, 1), &voters(3)), None);
+            assert_eq!(leader.compare(ME, B, at(5, 1), &voters(3)), None);
+        }
+
+        repaired.compare(ME, A, at(9, 90), &voters(3));
+        assert_eq!(
+            repaired.compare(ME, B, at(9, 1), &voters(3)),
+            Some(Differs::Sender)
+        );
+
+        unrepaired.compare(ME, A, at(9, 1), &voters(3));
+        assert_eq!(
+            unrepaired.compare(ME, B, at(9, 1), &voters(3)),
+            Some(Differs::Own)
+        );
     }
 
     #[test]
