@@ -23,15 +23,17 @@ const CREDENTIALS: usize = 50;
 const KILLS: usize = 5;
 const READERS_EACH_WAY: usize = 8;
 /// Lifetime of the provider's access tokens.
-const ACCESS_TTL: Duration = Duration::from_secs(24);
+const ACCESS_TTL: Duration = Duration::from_secs(30);
+/// The time that an interrupted mint needs before its token expires: for an election, the rest of its ticket, the wait for a
+/// mint in doubt, and the retry.
+const RECOVERY: Duration = Duration::from_secs(10);
 /// How long before its expiry a token is replaced. Each credential has its own time in this range, so that
-/// some are always about to be due.
-const REFRESH_BEFORE: std::ops::Range<Duration> = Duration::from_secs(6)..Duration::from_secs(12);
+/// some are always about to be due. A kill can interrupt any of these mints, so each leaves time to recover.
+const REFRESH_BEFORE: std::ops::Range<Duration> = RECOVERY..Duration::from_secs(15);
 /// Long enough for everything that the test does while requests are held.
 const TICKET_TTL: Duration = Duration::from_millis(3_500);
-/// Maximum age of the token whose mint is interrupted: an election, the ticket and the wait for a mint in
-/// doubt have to end before its expiry.
-const AGE_MAX_MS: u64 = 14_000;
+/// Maximum age of the token that is rotated for a kill.
+const AGE_MAX_MS: u64 = ACCESS_TTL.saturating_sub(RECOVERY).as_secs() * 1_000;
 const BOUND: Duration = Duration::from_secs(30);
 /// Requests that were held for longer are dropped, because their tickets may expire before the response
 /// arrives.
