@@ -26,7 +26,8 @@ impl Transport {
         let late = || unsent(format!("{} did not answer in time", endpoint.authority));
 
         let max_wait = deadline.remaining() / 2;
-        let permit = within_deadline(deadline, self.limiters.of(&issuer).enter(max_wait))
+        let admission = self.limiters.of(&issuer).enter_after_probe(max_wait);
+        let permit = within_deadline(deadline, admission)
             .await
             .ok_or_else(late)?
             .map_err(|limited| unsent_by_limit(&issuer, limited))?;
