@@ -17,7 +17,7 @@ Examples:
   evermint provider login graph --device     # with a code, on another device
   evermint provider login crm --type generic-oauth2 --credential-key CRM_TOKEN --config client_id=0oa2 \\
       --authorization-endpoint https://idp.example/auth --token-url https://idp.example/token \\
-      --scope offline_access
+      --config API_HOST=api.crm.example --scope offline_access
   evermint provider login docs --type mcp --discover https://mcp.example/mcp
   evermint provider login docs --scope files:write    # the MCP server asks for another scope
 
