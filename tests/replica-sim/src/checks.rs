@@ -231,7 +231,23 @@ impl World {
             .iter()
             .map(|machine| machine.evidence.voters.len());
         let voters = voter_counts.filter(|count| *count > 0).min().unwrap_or(1);
-        2 * self.machines.iter().filter(is_lost).count() < voters
+        let lost_machines = self.machines.iter().filter(is_lost).count();
+        2 * lost_machines.max(self.voters_missing_without(index)) < voters
+    }
+
+    /// Counts the current voters that no other machine holds. A voter outlives its machine if that is restored to an
+    /// earlier, removed replica and then taken out of use.
+    fn voters_missing_without(&self, index: usize) -> usize {
+        let is_missing = |voter: &&ReplicaId| {
+            self.machines.iter().all(|machine| {
+                machine.host.index == index || machine.evidence.replica != Some(**voter)
+            })
+        };
+        self.machines
+            .iter()
+            .map(|machine| &machine.evidence)
+            .max_by_key(|evidence| evidence.state.meta.position)
+            .map_or(0, |newest| newest.voters.iter().filter(is_missing).count())
     }
 
     /// A restored disk and a clone are recognized only if the other replicas respond when they start.
