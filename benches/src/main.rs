@@ -45,9 +45,9 @@ struct Args {
     /// Which to run; all but `soak`, `baseline` and `deletions` if none is named.
     #[arg(value_enum)]
     which: Vec<Which>,
-    /// Seconds for each measured step.
-    #[arg(long, default_value_t = 3)]
-    seconds: u64,
+    /// Seconds for each measured step. On a noisy machine, many rounds of a fraction of a second give steadier ratios.
+    #[arg(long, default_value_t = 3.0)]
+    seconds: f64,
     /// Times that each pair of steps is repeated; the median is reported.
     #[arg(long, default_value_t = 3)]
     rounds: usize,
@@ -155,7 +155,7 @@ fn main() -> ExitCode {
 #[tokio::main]
 async fn run(args: &Args) -> anyhow::Result<()> {
     let wanted = |which| args.which.is_empty() || args.which.contains(&which);
-    let repeated = (Duration::from_secs(args.seconds), args.rounds);
+    let repeated = (Duration::try_from_secs_f64(args.seconds)?, args.rounds);
     if wanted(Which::SharedAgent) {
         shared_agent::run(repeated.0, repeated.1).await?;
     }

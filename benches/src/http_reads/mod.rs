@@ -97,7 +97,9 @@ pub(crate) async fn run((step, rounds): (Duration, usize)) -> anyhow::Result<()>
 
     let mut compared = vec![("evermint", ours[cluster.settle().await?].clone())];
     if let Some(vault) = &vault {
-        compared.push(("vault", vault.target(vault.settle().await?)));
+        let leader = vault.settle().await?;
+        compared.push(("vault", vault.target(leader)));
+        compared.push(("vault root", vault.root_target(leader)));
     }
     compared.extend(nginx.as_ref().map(|(_, target)| ("nginx", target.clone())));
     rates(&compared, step, rounds).await?;
@@ -158,7 +160,7 @@ async fn rates(compared: &[(&str, Target)], step: Duration, rounds: usize) -> an
         let (rate, p50, p99) = (sample.per_second, ms(sample.p50), ms(sample.p99));
         let ratio = samples[0].per_second / rate;
         say(format_args!(
-            "{name:<9} {rate:>9.0} {p50:>9} {p99:>9}  {ratio:>13.2}"
+            "{name:<10} {rate:>8.0} {p50:>9} {p99:>9}  {ratio:>13.2}"
         ));
     }
     Ok(())

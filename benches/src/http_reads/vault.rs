@@ -119,6 +119,12 @@ impl Vault {
         Target::new(&self.members[n].url, PATH, &header)
     }
 
+    /// The same reads with the root token, for which Vault checks no policy.
+    pub(super) fn root_target(&self, n: usize) -> Target {
+        let header = format!("x-vault-token: {}", self.root_token);
+        Target::new(&self.members[n].url, PATH, &header)
+    }
+
     /// Repeats a request until the node is ready for it.
     async fn put(&self, n: usize, path: &str, body: Value) -> anyhow::Result<Value> {
         let body = body.to_string();
