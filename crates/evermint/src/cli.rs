@@ -186,6 +186,12 @@ where
     })?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given = GivenOptions::of(&matches);
+
+    // This command only prints its --client-id, and does not authenticate with it.
+    if matches.subcommand_name() == Some("integrate") {
+        cli.given.forget("client_id");
+    }
+
     // This command's own --context names one of the kubeconfig.
     let mut install_kubectl = ["credential", "install", "kubectl"].into_iter();
     if install_kubectl
