@@ -324,7 +324,8 @@ fn replay(log: &[(Proposal, UnixMs)], state: &mut State) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    // CI runs more cases, with `PROPTEST_CASES`.
+    #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     /// `World::apply` checks all invariants after every step, and that all changed records were reported. The time
     /// jumps in both directions, but the state's clock must not go back.

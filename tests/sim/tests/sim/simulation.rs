@@ -8,7 +8,7 @@ use evermint_sim::report::{Coverage, Failure};
 use evermint_sim::{Config, World, run};
 
 /// Number of seeds in `cargo test`. The long tests of CI run more than [`COVERING_SEEDS`].
-const SEEDS: u64 = 300;
+const SEEDS: u64 = 40;
 
 /// Each of the [`REACHED`] situations happens within this number of seeds.
 const COVERING_SEEDS: u64 = 2_000;
