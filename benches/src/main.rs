@@ -78,7 +78,7 @@ struct Args {
     /// Requests per second from one replica to one issuer, in `outage` and `soak`.
     #[arg(long, default_value_t = 100)]
     issuer_rate: usize,
-    /// The `evermint` program that stands beside this one in `baseline` and `deletions`.
+    /// The `evermint` program that stands beside this one in `baseline`, `deletions` and `shared-agent`.
     #[arg(long)]
     baseline: Option<std::path::PathBuf>,
     /// Duration of `soak`.
@@ -157,7 +157,7 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     let wanted = |which| args.which.is_empty() || args.which.contains(&which);
     let repeated = (Duration::try_from_secs_f64(args.seconds)?, args.rounds);
     if wanted(Which::SharedAgent) {
-        shared_agent::run(repeated.0, repeated.1).await?;
+        shared_agent::run(repeated.0, repeated.1, args.baseline.as_deref()).await?;
     }
     if wanted(Which::Isolation) {
         isolation::run().await?;

@@ -1,6 +1,7 @@
-//! One agent for many sandboxes beside an agent for one.
+//! One agent for many sandboxes, beside an agent for one or the shared agent of another build.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use tokio::time::sleep;
 
 use crate::calls::{Http, TOKEN, client};
 use crate::cluster::{Cluster, evermint, free};
-use crate::measure::{Sample, closed_loop, median, ms, say};
+use crate::measure::{Sample, closed_loop, ms, say};
 use crate::process::Process;
 
 /// Sandboxes that call at a time.
@@ -27,7 +28,7 @@ const SETTLE: Duration = Duration::from_secs(3);
 /// Each watch has one message in this time.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 
-pub(crate) async fn run(step: Duration, rounds: usize) -> Result<()> {
+pub(crate) async fn run(step: Duration, rounds: usize, baseline: Option<&Path>) -> Result<()> {
     let api = Api::checking(Arc::new(|_| async { Ok(()) }.boxed())).await;
     let cluster = Cluster::evermint(&[]).await?;
     let url = api.url();
@@ -47,23 +48,34 @@ pub(crate) async fn run(step: Duration, rounds: usize) -> Result<()> {
     )?)?;
     let id = login["client_id"].as_str().context("a client id")?;
     let mut secrets = create(&cluster, 0..CALLERS).await?;
-    let (_single, single) = serve(&cluster, "--sandbox task-0", &secrets[0]).await?;
     let options = format!("--all-sandboxes --client-id {id} --client-secret-file secret");
-    let (process, shared) = serve(&cluster, &options, &secrets[0]).await?;
+    let (process, shared) = serve(evermint()?, &cluster, &options, &secrets[0]).await?;
+    let (peer_name, peer_program, peer_options) = match baseline {
+        Some(program) => (
+            "the baseline's shared agent",
+            Command::new(program),
+            options.as_str(),
+        ),
+        None => (
+            "an agent for one sandbox (goal: 1.15)",
+            evermint()?,
+            "--sandbox task-0",
+        ),
+    };
+    let (_peer, peer) = serve(peer_program, &cluster, peer_options, &secrets[0]).await?;
     let empty = process.memory()?;
 
-    say(
-        "\nA shared agent beside an agent for one sandbox (goals: 100 KiB for an idle sandbox, and 1.15)",
-    );
-    say("sandboxes  KiB each  idle CPU  callers  shared p50  single p50  / single");
+    say(format_args!(
+        "\nA shared agent (goal: 100 KiB for an idle sandbox) beside {peer_name}"
+    ));
+    say("sandboxes  KiB each  idle CPU  callers  shared p50    peer p50    / peer");
     for count in [1_000, 10_000] {
         secrets.extend(create(&cluster, secrets.len()..count).await?);
-        let http = client();
-        stream::iter(&secrets)
-            .map(|secret| call(&http, shared, secret))
-            .buffer_unordered(CALLERS)
-            .try_collect::<()>()
-            .await?;
+        call_from_each(shared, &secrets).await?;
+        if baseline.is_some() {
+            call_from_each(peer, &secrets).await?;
+        }
+
         sleep(SETTLE).await;
         let (each, before) = (
             process.memory()?.saturating_sub(empty) / 1024 / count as u64,
@@ -72,30 +84,64 @@ pub(crate) async fn run(step: Duration, rounds: usize) -> Result<()> {
         sleep(HEARTBEAT).await;
         let idle = (process.cpu()? - before).div_duration_f64(HEARTBEAT) * 100.0;
         for callers in [1, CALLERS] {
-            let (mut many, mut one) = (Vec::new(), Vec::new());
-            for _ in 0..rounds {
-                one.push(calls(single, &secrets[..callers], step).await?);
-                many.push(calls(shared, &secrets[..callers], step).await?);
-            }
-            let (many, one) = (median(many).p50, median(one).p50);
+            let (ours, theirs) =
+                median_round([shared, peer], &secrets[..callers], step, rounds).await?;
             say(format_args!(
                 "{count:>9}  {each:>8}  {idle:>6.1} %  {callers:>7}  {:>10}  {:>10}  {:>8.2}",
-                ms(many),
-                ms(one),
-                many.div_duration_f64(one)
+                ms(ours),
+                ms(theirs),
+                ours.div_duration_f64(theirs)
             ));
         }
     }
     Ok(())
 }
 
+/// Makes an agent follow all sandboxes.
+async fn call_from_each(agent: SocketAddr, secrets: &[String]) -> Result<()> {
+    let http = client();
+    stream::iter(secrets)
+        .map(|secret| call(&http, agent, secret))
+        .buffer_unordered(CALLERS)
+        .try_collect()
+        .await
+}
+
+/// Measures two agents in turn, and returns their latencies in the round with the median ratio.
+///
+/// The speed of a shared machine drifts, so only measurements that follow each other directly are comparable.
+async fn median_round(
+    [ours, theirs]: [SocketAddr; 2],
+    secrets: &[String],
+    step: Duration,
+    rounds: usize,
+) -> Result<(Duration, Duration)> {
+    let mut pairs = Vec::new();
+    for _ in 0..rounds {
+        pairs.push((
+            calls(ours, secrets, step).await?.p50,
+            calls(theirs, secrets, step).await?.p50,
+        ));
+    }
+
+    let ratio = |(ours, theirs): &(Duration, Duration)| ours.div_duration_f64(*theirs);
+    pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
+    pairs
+        .get(rounds / 2)
+        .copied()
+        .context("--rounds must be at least 1")
+}
+
 pub(crate) fn command(cluster: &Cluster, line: &str) -> Result<Command> {
-    let mut command = evermint()?;
+    Ok(with_arguments(evermint()?, cluster, line))
+}
+
+fn with_arguments(mut command: Command, cluster: &Cluster, line: &str) -> Command {
     command
         .current_dir(cluster.dir())
         .args(["--gateway", &cluster.urls().join(",")])
         .args(line.split_whitespace());
-    Ok(command)
+    command
 }
 
 pub(crate) fn done(cluster: &Cluster, line: &str) -> Result<Vec<u8>> {
@@ -109,12 +155,18 @@ pub(crate) fn done(cluster: &Cluster, line: &str) -> Result<Vec<u8>> {
 }
 
 /// Starts an agent, and waits for its first answer.
-async fn serve(cluster: &Cluster, options: &str, secret: &str) -> Result<(Process, SocketAddr)> {
+async fn serve(
+    program: Command,
+    cluster: &Cluster,
+    options: &str,
+    secret: &str,
+) -> Result<(Process, SocketAddr)> {
     let (address, http) = (free()?, client());
-    let mut command = command(
+    let mut command = with_arguments(
+        program,
         cluster,
         &format!("agent serve --listen {address} --local-listen 127.0.0.1:0 {options}"),
-    )?;
+    );
     let process = Process::start(&mut command, &cluster.dir().join("agents.log"));
     let began = Instant::now();
     while let Err(error) = call(&http, address, secret).await {
