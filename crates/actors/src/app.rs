@@ -15,6 +15,7 @@ use evermint_seal::Keyring;
 
 use crate::journal::Journal;
 use crate::keyed_mutex::KeyedMutex;
+use crate::offer_pacer::OfferPacer;
 use crate::responses::Responses;
 
 pub(crate) struct AppState {
@@ -26,6 +27,7 @@ pub(crate) struct AppState {
     pub(crate) journal: Arc<Journal>,
     pub(crate) responses: Arc<Responses>,
     pub(crate) mint_locks: KeyedMutex,
+    pub(crate) offers: OfferPacer,
     pub(crate) me: Identity,
     /// Set at shutdown: no new mints start, and running ones finish.
     pub(crate) draining: AtomicBool,

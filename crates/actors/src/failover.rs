@@ -7,12 +7,14 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use evermint_core::command::{Command, PassCredential};
+use evermint_core::credential::Credential;
 use evermint_core::failover;
 use evermint_core::id::CredentialId;
 use tokio::time::sleep;
 
 use crate::app::AppState;
 use crate::mint;
+use crate::offer_pacer::Backlog;
 
 /// How long a mint waits for its issuer before it is offered, and the interval between offers.
 const OFFER_DELAY: Duration = Duration::from_secs(1);
@@ -44,6 +46,19 @@ pub(crate) async fn offer_during_outage(app: &AppState, id: &CredentialId) -> In
     }
 }
 
+/// The backlog in which a credential has to wait. There is none while its token can still be replaced in time, or if a
+/// reader or a login is waiting for it.
+fn backlog_of(app: &AppState, credential: &Credential) -> Option<Backlog> {
+    let refresh = credential.refresh.as_ref()?;
+    let is_urgent =
+        credential.needed_by() > app.view.now() || refresh.is_wanted || refresh.is_logging_in();
+
+    (!is_urgent).then(|| Backlog {
+        token_url: refresh.config.token_url.clone(),
+        is_keep_alive: app.is_keep_alive(credential),
+    })
+}
+
 async fn offer(app: &AppState, id: &CredentialId) {
     while !failover::is_possible(&app.view.state(), app.me.replica) {
         sleep(CANDIDATE_POLL_INTERVAL).await;
@@ -61,11 +76,16 @@ async fn offer(app: &AppState, id: &CredentialId) {
     }) else {
         return;
     };
+    let cause = outage.await;
+    if let Some(backlog) = backlog_of(app, credential) {
+        app.offers.turn(backlog).await;
+    }
+
     let command = Command::PassCredential(PassCredential {
         credential: id.clone(),
         owner: app.me.replica,
         attempt: credential.attempt,
-        cause: outage.await,
+        cause,
     });
 
     if let Err(error) = app.proposer.propose(command).await {

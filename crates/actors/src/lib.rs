@@ -24,6 +24,7 @@ mod journal;
 mod journal_guard;
 mod keyed_mutex;
 mod mint;
+mod offer_pacer;
 mod placement;
 mod recovery;
 mod responses;

@@ -16,6 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::app::AppState;
 use crate::journal::{Journal, JournalError};
 use crate::keyed_mutex::KeyedMutex;
+use crate::offer_pacer::OfferPacer;
 use crate::placement::{PlacementActor, PlacementMsg};
 use crate::recovery::RecoveryActor;
 use crate::responses::Responses;
@@ -78,6 +79,7 @@ impl Tree {
             journal,
             responses: config.responses,
             mint_locks: KeyedMutex::default(),
+            offers: OfferPacer::default(),
             me: Identity { replica, session },
             draining: AtomicBool::new(false),
         });
