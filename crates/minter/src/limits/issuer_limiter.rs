@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use evermint_core::id::Workspace;
 use evermint_core::time::{UnixMs, millis};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use crate::config::Config;
@@ -73,8 +73,8 @@ impl IssuerLimiters {
 /// Longest wait for a slot before [`IssuerLimiter::admit`] looks at the circuit breaker again.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// How often a waiting mint checks whether the circuit breaker has opened.
-const OUTAGE_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the first mint in the queue checks whether the circuit breaker has closed.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a request waits for the result of another request's probe, and how often it checks. An issuer that has
 /// recovered usually responds well within this time.
@@ -97,6 +97,7 @@ pub(crate) struct IssuerLimiter {
     keep_alive_slots: Arc<Semaphore>,
     rate: Mutex<RateLimit>,
     breaker: Mutex<Breaker>,
+    breaker_opened: Notify,
 }
 
 /// Why a request is not admitted now.
@@ -122,6 +123,7 @@ impl IssuerLimiter {
             )),
             rate: Mutex::new(limits.rate),
             breaker: Mutex::new(Breaker::new(limits.breaker)),
+            breaker_opened: Notify::new(),
         }
     }
 
@@ -159,7 +161,7 @@ impl IssuerLimiter {
             match Arc::clone(&self).enter(WAIT_MAX).await {
                 Ok(permit) => return permit,
                 // An expedited probe can close the breaker before its backoff is over.
-                Err(LimitError::Unavailable(wait)) => sleep(wait.min(OUTAGE_POLL_INTERVAL)).await,
+                Err(LimitError::Unavailable(wait)) => sleep(wait.min(RECOVERY_POLL_INTERVAL)).await,
                 Err(LimitError::RateLimited(wait)) => sleep(wait).await,
                 Err(LimitError::Busy) => {}
             }
@@ -168,9 +170,15 @@ impl IssuerLimiter {
 
     /// Waits until the circuit breaker is open, and describes the outage.
     pub(crate) async fn outage(self: Arc<Self>) -> String {
-        while !self.is_down() {
-            sleep(OUTAGE_POLL_INTERVAL).await;
+        // Every queued mint waits here, and there can be 100,000 of them, so this must not poll.
+        loop {
+            let opened = self.breaker_opened.notified();
+            if self.is_down() {
+                break;
+            }
+            opened.await;
         }
+
         format!(
             "its recent requests to {} failed, so its circuit breaker is open",
             self.issuer
@@ -272,6 +280,7 @@ impl IssuerPermit {
         self.entry = None;
         let backoff = locked(&self.limiter.breaker).failed(Instant::now());
         if let Some(backoff) = backoff {
+            self.limiter.breaker_opened.notify_waiters();
             let backoff_ms = millis(backoff);
             tracing::warn!(
                 issuer = self.limiter.issuer,
@@ -393,6 +402,29 @@ mod tests {
 
             assert_eq!(second.await.unwrap().is_ok(), has_recovered);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn queued_mints_sleep_until_the_breaker_opens() {
+        let limiters = limiters(|c| c.breaker_failures = 2);
+        let polls = Arc::new(AtomicUsize::new(0));
+        let waiting = [(); 3].map(|()| {
+            let polls = Arc::clone(&polls);
+            let mut outage = Box::pin(limiters.of("a").outage());
+            tokio::spawn(std::future::poll_fn(move |context| {
+                polls.fetch_add(1, Ordering::SeqCst);
+                outage.as_mut().poll(context)
+            }))
+        });
+
+        limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(polls.load(Ordering::SeqCst), waiting.len());
+        assert!(!waiting.iter().any(|task| task.is_finished()));
+
+        limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+        sleep(Duration::from_millis(1)).await;
+        assert!(waiting.iter().all(|task| task.is_finished()));
     }
 
     #[tokio::test(start_paused = true)]
