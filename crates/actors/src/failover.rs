@@ -10,6 +10,7 @@ use evermint_core::command::{Command, PassCredential};
 use evermint_core::credential::Credential;
 use evermint_core::failover;
 use evermint_core::id::CredentialId;
+use futures::FutureExt as _;
 use tokio::time::sleep;
 
 use crate::app::AppState;
@@ -71,14 +72,24 @@ async fn offer(app: &AppState, id: &CredentialId) {
     sleep(credential.movable_from().since(app.view.now())).await;
 
     let derivation = facts.derivation(credential, facts.next_borrower());
-    let Some(outage) = mint::with_due_mint(app, credential, derivation.as_ref(), |due| {
-        app.minter.outage(due)
-    }) else {
+    let watch_breaker = || {
+        mint::with_due_mint(app, credential, derivation.as_ref(), |due| {
+            app.minter.outage(due)
+        })
+    };
+    let Some(outage) = watch_breaker() else {
         return;
     };
     let cause = outage.await;
+
     if let Some(backlog) = backlog_of(app, credential) {
         app.offers.turn(backlog).await;
+
+        // The line can be minutes long, so the issuer may have recovered in the meantime.
+        let is_still_down = watch_breaker().is_some_and(|outage| outage.now_or_never().is_some());
+        if !is_still_down {
+            return;
+        }
     }
 
     let command = Command::PassCredential(PassCredential {

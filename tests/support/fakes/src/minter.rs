@@ -38,6 +38,7 @@ pub enum Script {
 pub struct FakeMinter {
     seen: Mutex<Seen>,
     admits: watch::Sender<bool>,
+    is_breaker_open: watch::Sender<bool>,
 }
 
 /// A recorded try to revoke.
@@ -78,12 +79,18 @@ impl FakeMinter {
                 overlaps: 0,
             }),
             admits: watch::Sender::new(true),
+            is_breaker_open: watch::Sender::new(false),
         }
     }
 
     /// Sets whether the issuer limiter admits mints.
     pub fn admit_mints(&self, admits: bool) {
         self.admits.send_replace(admits);
+    }
+
+    /// Sets whether the issuer limiter reports an outage.
+    pub fn set_breaker_open(&self, is_open: bool) {
+        self.is_breaker_open.send_replace(is_open);
     }
 
     /// The [`DueMint::needed_by`] of every mint that asked for admission, in order.
@@ -146,6 +153,15 @@ impl Minter for FakeMinter {
             // This fails only if the issuer was dropped.
             drop(admits.wait_for(|admits| *admits).await);
             Box::new(()) as Admission
+        })
+    }
+
+    fn outage(&self, _due: DueMint<'_>) -> BoxFuture<'static, String> {
+        let mut is_open = self.is_breaker_open.subscribe();
+        Box::pin(async move {
+            // This fails only if the issuer was dropped.
+            drop(is_open.wait_for(|is_open| *is_open).await);
+            "the circuit breaker is open".to_owned()
         })
     }
 
