@@ -174,7 +174,7 @@ impl TicketCheck {
         let current = state.credentials.get(&self.credential);
         match current.and_then(|c| c.ticket()) {
             Some(ticket) if ticket.id == self.ticket => Ok(()),
-            _ => Err("the ticket has ended".to_owned()),
+            _ => Err("the ticket is no longer valid".to_owned()),
         }
     }
 }
@@ -247,6 +247,6 @@ mod tests {
         let ticket = TICKET;
         cluster.apply(Command::ExpireTicket(ExpireTicket { credential, ticket }));
         let refused = check.confirm().await;
-        assert_eq!(refused, Err("the ticket has ended".to_owned()));
+        assert_eq!(refused, Err("the ticket is no longer valid".to_owned()));
     }
 }

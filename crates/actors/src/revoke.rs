@@ -51,8 +51,12 @@ pub(crate) async fn run(app: &AppState, task: &RevokeTask) -> Result<(), Failure
 
 async fn revoke(app: &AppState, task: &RevokeTask) -> Result<(), Failure> {
     let work = task.revocation.work();
-    let work =
-        work.ok_or_else(|| failure(FailureClass::Unsent, "the revocation has ended".to_owned()))?;
+    let work = work.ok_or_else(|| {
+        failure(
+            FailureClass::Unsent,
+            "the revocation is no longer pending".to_owned(),
+        )
+    })?;
     let mut result = attempt(app, task, work, None).await;
 
     // The issuer may already expect a client secret that no mint has tested yet.

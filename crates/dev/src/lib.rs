@@ -47,7 +47,7 @@ API four times a second. Data and log are in a temporary directory. It is delete
 unless something went wrong.
 
 In a terminal, k kills the leader and q quits. A killed replica starts again after 3 seconds. \
-Without a terminal, each event is one line. SIGINT and SIGTERM end the demonstration.
+Without a terminal, each event is one line. SIGINT and SIGTERM stop the demonstration.
 
 Examples:
   evermint dev

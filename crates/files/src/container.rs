@@ -85,7 +85,8 @@ pub(crate) fn missing(wanted: &str, blocks: &[Block]) -> Problem {
         "CERTIFICATE" | "PKCS7" => Some("a certificate"),
         "CERTIFICATE REQUEST" => Some("a certificate request, which a CA has yet to sign"),
         "TRUSTED CERTIFICATE" => Some(
-            "a certificate with OpenSSL's trust settings; remove them with `openssl x509 -in FILE -out converted.pem`",
+            "a certificate with OpenSSL's trust settings; remove them with \
+                 `openssl x509 -in FILE -out converted.pem`",
         ),
         label if label.ends_with("PUBLIC KEY") => Some("a public key"),
         label if label.ends_with("PRIVATE KEY") => Some("a private key"),

@@ -437,7 +437,7 @@ impl Node {
         let stopped = metrics.wait_until(|m| m.running_state.is_err()).await;
         let reason = stopped.map(|m| m.running_state.as_ref().err().map(ToString::to_string));
         let reason = reason.ok().flatten();
-        Error::Stopped(reason.unwrap_or_else(|| "Raft has ended".to_owned()))
+        Error::Stopped(reason.unwrap_or_else(|| "Raft has stopped".to_owned()))
     }
 
     /// Stops in good order: assigns shards to others, waits for unfinished work, and closes the store.

@@ -84,7 +84,7 @@ pub fn of_webhook(webhook: &v1::Webhook) -> Option<Finding> {
             webhook.problem
         ),
         remedy: format!(
-            "repair the receiver; `evermint webhook update {}` then retries at once",
+            "repair the receiver; `evermint webhook update {}` then retries immediately",
             webhook.name
         ),
         is_serious: webhook.disabled,

@@ -283,7 +283,7 @@ pub fn span(ms: u64) -> String {
     let (s, m, h, d) = (ms / 1_000, ms / 60_000, ms / 3_600_000, ms / 86_400_000);
     match () {
         () if s < 1 => format!("{ms} ms"),
-        () if s < 90 => format!("{s} s"),
+        () if s < 120 => format!("{s} s"),
         () if m < 90 => format!("{m} min"),
         () if h < 48 && m % 60 > 0 => format!("{h} h {} min", m % 60),
         () if h < 48 => format!("{h} h"),

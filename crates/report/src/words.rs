@@ -32,6 +32,12 @@ pub fn text_or<'a>(text: &'a str, otherwise: &'a str) -> &'a str {
     if text.is_empty() { otherwise } else { text }
 }
 
+/// A number with the words that agree with it: "1 user", or "2 users".
+pub fn counted(count: usize, singular: &str, plural: &str) -> String {
+    let words = if count == 1 { singular } else { plural };
+    format!("{count} {words}")
+}
+
 #[cfg(test)]
 mod tests {
     use evermint_proto::v1;

@@ -104,14 +104,14 @@ pub async fn run_with(
     let failure = tokio::select! {
         failure = replica.failed() => Some(failure),
         signal = stop.wait() => {
-            tracing::info!(signal, "stopping; a second signal stops at once");
+            tracing::info!(signal, "stopping; a second signal stops immediately");
             None
         }
     };
     let drained = tokio::select! {
         drained = replica.shutdown() => drained,
         signal = stop.wait() => {
-            tracing::warn!(signal, "stopped at once");
+            tracing::warn!(signal, "stopped immediately");
             return Ok(ExitCode::FAILURE);
         }
     };

@@ -178,7 +178,7 @@ impl AgentServeArgs {
         shutdown: impl Future<Output = bool>,
         exported: Exports,
     ) -> ExitCode {
-        tracing::info!(signal, grace = %self.shutdown_grace, "stopping; a second signal stops at once");
+        tracing::info!(signal, grace = %self.shutdown_grace, "stopping; a second signal stops immediately");
         tokio::select! {
             drained = shutdown => {
                 if !drained {
@@ -188,7 +188,7 @@ impl AgentServeArgs {
                 ExitCode::SUCCESS
             }
             signal = stop.wait() => {
-                tracing::warn!(signal, "stopped at once");
+                tracing::warn!(signal, "stopped immediately");
                 ExitCode::FAILURE
             }
         }

@@ -92,7 +92,9 @@ impl KeyValue {
             ValueSource::File(path) => self.read_file(path),
             ValueSource::Stdin => {
                 if std::io::stdin().is_terminal() {
-                    note(&format!("{key}: end it with Enter and Ctrl-D"));
+                    note(&format!(
+                        "{key}: type the value, then press Enter and Ctrl-D"
+                    ));
                 }
                 self.take(stdin, None)
             }

@@ -20,11 +20,11 @@ use crate::common::context::ClientContext;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::moment;
 
-pub(super) const EXAMPLES: &str = r#"Each line of FILE is a JSON object. Optional are last_used_at, config, scope, account and account_name:
+pub(super) const EXAMPLES: &str = r#"Each line of FILE is a JSON object. The fields last_used_at, config, scope, account and account_name are optional:
   {"user": "u-1042", "refresh_token": "…", "last_used_at": "2026-07-16T00:00:00Z", "config": {"realm_id": "42"}}
-A login that gave no refresh token has access_token in its place, and expires_at if that ends.
+For a user without a refresh token, set access_token instead, and expires_at if that token expires.
 
-Stop the system that has refreshed these tokens first: many issuers end a grant whose refresh token
+Stop the system that has refreshed these tokens first: many issuers revoke a grant whose refresh token
 is used twice. Users who have a connection, or were disconnected, are skipped, so the command may be repeated."#;
 
 /// The largest file, in bytes.

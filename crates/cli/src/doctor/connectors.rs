@@ -35,7 +35,7 @@ pub(super) async fn check(
         findings.ok(
             "connectors",
             format!(
-                "{} connectors with {users} users, none with a problem",
+                "connectors: {}, users: {users}, none with a problem",
                 connectors.len()
             ),
         );

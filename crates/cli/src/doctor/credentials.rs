@@ -6,7 +6,7 @@ use evermint_core::proxy::Proxies;
 use evermint_minter::EndpointOverride;
 use evermint_proto::v1;
 use evermint_proto::v1::Verdict;
-use evermint_report::words::{name, text_or};
+use evermint_report::words::{counted, name, text_or};
 use futures::StreamExt as _;
 
 use super::connect;
@@ -81,15 +81,15 @@ fn credentials(
         let count = list.refreshes.len();
         findings.ok(
             "credentials",
-            format!("{count} refreshes in {place}, none with a problem"),
+            format!("refreshes in {place}: {count}, none with a problem"),
         );
     }
     let scope = option(workspace);
     for ((is_restored, level, _), group) in groups {
         let (count, example) = (group.len(), describe(group[0]));
         if is_restored {
-            let told =
-                format!("{count} credentials were stopped by a restore; for example, {example}");
+            let subject = counted(count, "credential was", "credentials were");
+            let told = format!("{subject} stopped by a restore; for example, {example}");
             let remedy = format!(
                 "if nothing has refreshed them since the state was saved, `evermint provider rotate --restored{scope} \
                  --wait` uses their tokens; otherwise authorize them again"
@@ -111,9 +111,10 @@ fn credentials(
     }
     if let Some(example) = list.expired_static.first() {
         let count = list.expired_static.len();
+        let subject = counted(count, "static credential has", "static credentials have");
         findings.warning(
             "credentials",
-            format!("{count} static credentials have expired; for example, {example}"),
+            format!("{subject} expired; for example, {example}"),
             "give them new values with `evermint provider update NAME --credential \
              KEY=@FILE`, or delete them",
         );

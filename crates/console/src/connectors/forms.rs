@@ -81,7 +81,7 @@ pub(super) async fn ask_create(visit: Visit) -> Result<Form, Status> {
     let found = profiles::find(&visit, visit.param("type"))?;
     let redirect_uri = profiles::redirect_uri(&visit).await?;
     let profile = found.profile();
-    let no_login = || Status::failed_precondition("this type has no login for users");
+    let no_login = || Status::failed_precondition("users cannot authorize this type through OAuth");
     let spec = login_of(profile).ok_or_else(no_login)?;
     let title = format!("New connector: {}", profiles::title(profile));
     let back = visit.link("/connector/catalogue", &[]);

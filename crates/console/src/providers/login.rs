@@ -58,7 +58,10 @@ pub(super) async fn form(visit: Visit) -> Result<Form, Status> {
             "Set `login.public_url` on the replicas, or run `evermint provider login {}`.",
             provider.name
         ),
-        uri => format!("The OAuth app needs the redirect URI `{uri}`. The current grant is kept until the new one has produced a token."),
+        uri => format!(
+            "The OAuth app needs the redirect URI `{uri}`. The current grant is kept until \
+             the new one has produced a token."
+        ),
     });
     let found = profiles::find(&visit, &provider.r#type)?;
     let specs = found.profile().credentials.iter().flat_map(|c| &c.refresh);

@@ -9,6 +9,7 @@ use evermint_core::apply::Restarted;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_report::page::{Cell, Tone};
+use evermint_report::words::counted;
 use evermint_server::new_cluster;
 use evermint_server::settings::{Layer, Settings};
 use serde_json::json;
@@ -166,9 +167,10 @@ fn show(settings: &Settings, restarted: &Restarted, out: OutputFormat) -> Result
         ));
         page.line("never start a replica of the old cluster again");
         if stopped > 0 {
+            let subject = counted(stopped, "credential has", "credentials have");
             let text = format!(
-                "{stopped} credentials have a single-use refresh token that may have been \
-                 used since, so their refresh is stopped. List them with `evermint provider \
+                "{subject} a single-use refresh token that may have been \
+                 used since, so refresh is stopped. List such credentials with `evermint provider \
                  refresh status --problems --all-workspaces`, and resume them with \
                  `evermint provider rotate --restored --all-workspaces`. For the users of a \
                  connector, run `evermint connector update NAME --resume`."

@@ -238,7 +238,7 @@ async fn a_refused_client_secret_and_an_expired_static_key_are_found_until_they_
     site.crm("wrong");
     let key = ["--credential=KEY=value", "--expires-at=KEY=+3s"];
     site.done(&[&["provider", "create", "key", "--type=generic"], &key[..]].concat());
-    let expired = "1 static credentials have expired; for example, default/key/KEY";
+    let expired = "1 static credential has expired; for example, default/key/KEY";
     let ran = site
         .until(&["doctor", "--problems"], |ran| ran.out.contains(expired))
         .await;

@@ -61,7 +61,7 @@ fn config(code: &str) -> &'static str {
 fn subtype(subtype: &str) -> Option<&'static str> {
     let text = match subtype {
         "invalid_rapt" | "rapt_required" => {
-            "Google's session control ended the session: authorize again, or exempt the app in the Workspace admin console (Google Cloud session control)"
+            "the session expired under Google's session control: authorize again, or exempt the app in the Workspace admin console (Google Cloud session control)"
         }
         "SERVICE_DISABLED" => {
             "enable the API that the message names in the Google Cloud project; the change takes a few minutes to take effect"

@@ -534,11 +534,11 @@ fn end_of_login(spec: &RefreshSpec) -> String {
     let idle = spec.login_idle_days;
     let idle = idle.map(|days| format!("after {days} days without use"));
     let fixed = spec.login_lifetime_days;
-    let fixed = fixed.map(|days| format!("{days} days after the login"));
+    let fixed = fixed.map(|days| format!("{days} days after authorization"));
     let ends: Vec<_> = idle.into_iter().chain(fixed).collect();
     match ends.is_empty() {
         true => String::new(),
-        false => format!("ends {}", ends.join(", and ")),
+        false => format!("expires {}", ends.join(", and ")),
     }
 }
 
@@ -583,7 +583,10 @@ fn table() -> String {
             variable.unwrap(),
             join(mine.iter().map(|s| format!("`{}`", s.strategy)).collect()),
             match refresh.is_some_and(|spec| spec.behavior.ends_old_token) {
-                true => format!("{}; ends at the next mint", note("access_token_lifetime")),
+                true => format!(
+                    "{}; revoked by the next mint",
+                    note("access_token_lifetime")
+                ),
                 false => note("access_token_lifetime").to_owned(),
             },
             refresh_token.join("; "),

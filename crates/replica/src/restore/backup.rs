@@ -110,7 +110,7 @@ pub fn read_backup(mut file: impl Read, keyring: &Keyring) -> Result<State, Back
             Some(Part::Header(_)) | None => return Err(unreadable()),
         }
     }
-    Err(damaged("it has no end"))
+    Err(damaged("the file is truncated"))
 }
 
 impl From<BadRecord> for BackupError {

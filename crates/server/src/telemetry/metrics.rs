@@ -67,7 +67,7 @@ evermint_metrics::metrics! {
         last_backup: IntGauge = "evermint_last_backup_timestamp_seconds";
         /// Events of all webhooks that are not delivered yet.
         webhook_events: IntGauge = "evermint_webhook_events_waiting";
-        /// Time until a static credential, key or login of a provider ends, in its last week. At most 1,000 providers.
+        /// Time until a static credential, key or grant expires. Reported during its last week, for at most 1,000 providers.
         material_remaining: GaugeVec = "evermint_material_remaining_seconds", "workspace", "provider";
         /// Running mints of the cluster.
         tickets: IntGauge = "evermint_tickets";

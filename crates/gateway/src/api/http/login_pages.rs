@@ -177,8 +177,8 @@ async fn callback(visit: &mut Visit<'_>) -> Result<Response, Error> {
     visit.view.app = App::of(&operations.replica.latest(), state.id);
     let cookie = Cookie::of(operations, state.id);
     let browser = cookie.read(head).ok_or_else(|| {
-        let message = "this login has ended, or did not begin in this browser; allow cookies for \
-                       this site, and ask for a new link";
+        let message = "this authorization has expired, was already completed, or did not begin \
+                       in this browser; allow cookies for this site, and ask for a new link";
         error::new(Reason::LinkInvalid, message)
     })?;
     let ending = match with_leader(|| operations.receive_code(&state, &*browser, &parameters)).await
