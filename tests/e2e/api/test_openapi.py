@@ -25,6 +25,11 @@ SEEDS = """
 "path.key" = "TOKEN"
 "path.id" = "generic"
 "query.workspace" = "default"
+
+# The fuzzer can give "seed" a token lifetime of 1 ms, after which 503 is the correct response to a read.
+[[operations]]
+include-path-regex = "^/v1/token/|:resolve$"
+parameters = { "path.name" = "untouched", "path.provider" = "untouched", "path.key" = "TOKEN", "query.workspace" = "default" }
 """
 
 # What requests need beside a name.
@@ -85,6 +90,8 @@ def test_schemathesis_finds_no_server_error_and_no_answer_outside_of_the_schema(
     options = ["--checks", CHECKS, "--max-time", "180", "--request-timeout", "40", "--suppress-health-check", "all"]
     if objects == "existing":
         seed(cluster)
+        cluster.add_provider("untouched")
+        cluster.request("PUT", "/v1/routes/untouched", {"provider": "untouched", "model": "m"})
         (tmp_path / "schemathesis.toml").write_text(SEEDS)
         options += ["--exclude-method", "DELETE", "--include-path-regex", "[{]", "--phases", "coverage,fuzzing"]
     program, document = Path(sys.executable).with_name("schemathesis"), f"{cluster.gateways[0]}/openapi.json"

@@ -47,11 +47,21 @@ class ModelServer(BaseHTTPRequestHandler):
         self.wfile.write(f"served {self.headers['host']}{self.path}".encode())
 
 
-def test_plain_http_reaches_only_the_listed_network(sandbox, site):
-    for address, name in [("10.9.0.2", "inside.test"), ("10.8.0.2", "outside.test")]:
-        subprocess.run(["ip", "address", "add", address, "dev", "lo"], check=True)
+@pytest.fixture
+def model_hosts(site):
+    names = {"10.9.0.2": "inside.test", "10.8.0.2": "outside.test"}
+    for address, name in names.items():
+        subprocess.run(["ip", "address", "add", f"{address}/32", "dev", "lo"], check=True)
         with open(site / "hosts", "a") as hosts:
             print(address, name, file=hosts)
+    yield
+    # All tests share the network namespace, and some programs behave differently once it has such an address.
+    for address in names:
+        subprocess.run(["ip", "address", "delete", f"{address}/32", "dev", "lo"], check=True)
+
+
+def test_plain_http_reaches_only_the_listed_network(sandbox, model_hosts):
+
     threading.Thread(target=ThreadingHTTPServer(("", 11434), ModelServer).serve_forever, daemon=True).start()
     follow(sandbox, "A model server without TLS")
     sandbox.evermint("sandbox attach agent-1 ollama")

@@ -8,7 +8,7 @@ use evermint_core::command::{
 };
 use evermint_core::credential::{Credential, Phase, TicketEnd, Verdict};
 use evermint_core::derived;
-use evermint_core::doubt::GraceWindow;
+use evermint_core::doubt::{GraceWindow, last_resort};
 use evermint_core::id::CredentialId;
 use evermint_core::invariant;
 use evermint_core::state::State;
@@ -152,7 +152,19 @@ impl World {
         } else if is_early && doubt.is_lost() {
             self.coverage.note("retries that waited for no journal");
         }
-        if is_early && (is_in_grace || !doubt.is_lost()) {
+
+        // The owner's clock can be ahead of the leader's stamp. If it shows that the window has closed, the owner follows
+        // the rules for single-use tokens, which may allow the last retry already (seed 4707).
+        let owner_time = self
+            .slot_of(ticket.owner)
+            .map(|slot| self.cluster_time(slot));
+        let is_closed_for_owner = window
+            .zip(owner_time)
+            .is_some_and(|(window, now)| now > window.last_start);
+        let is_last_retry = is_closed_for_owner
+            && last_resort(self.consensus.state(), was, doubt) <= ticket.granted_at;
+        let relies_on_grace = is_in_grace && !is_last_retry;
+        if is_early && (relies_on_grace || !doubt.is_lost()) {
             self.hasty.insert(ticket.id);
         }
         // G5: a new ticket may not supersede a response that is on the disk of a reachable replica, while

@@ -107,7 +107,7 @@ impl World {
     }
 
     /// The machine of a replica, unless its disk was lost.
-    fn slot_of(&self, replica: ReplicaId) -> Option<Slot> {
+    pub(crate) fn slot_of(&self, replica: ReplicaId) -> Option<Slot> {
         let (slot, installation) = self.consensus.group.disks.get(&replica)?;
         (self.replicas[*slot].installation == *installation).then_some(*slot)
     }
