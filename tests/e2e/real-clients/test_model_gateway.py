@@ -61,7 +61,6 @@ def model_hosts(site):
 
 
 def test_plain_http_reaches_only_the_listed_network(sandbox, model_hosts):
-
     threading.Thread(target=ThreadingHTTPServer(("", 11434), ModelServer).serve_forever, daemon=True).start()
     follow(sandbox, "A model server without TLS")
     sandbox.evermint("sandbox attach agent-1 ollama")
