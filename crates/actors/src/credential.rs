@@ -122,6 +122,7 @@ impl CredentialState {
 
         let mut facts = self.app.facts(&self.app.view.state(), &self.id);
         facts.is_admitted = matches!(self.turn, Turn::Admitted(_));
+        facts.max_clock_lead = self.app.view.max_clock_lead();
 
         let fresh = || TicketId(uuid::Uuid::new_v4().as_u128());
         for action in self.owner.step(event, self.app.now(), &facts, fresh) {

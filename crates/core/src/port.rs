@@ -117,6 +117,12 @@ pub trait StateView: Send + Sync + 'static {
     /// The cluster clock as calculated by this replica.
     fn now(&self) -> UnixMs;
 
+    /// The most that this replica's cluster clock can be ahead of the leader's, judging by their last contact.
+    /// `None` if that is unknown.
+    fn max_clock_lead(&self) -> Option<Duration> {
+        None
+    }
+
     /// Real time: what the wall clocks of a majority of the replicas show. Unlike the cluster clock, it
     /// can be set back.
     fn wall(&self) -> UnixMs {

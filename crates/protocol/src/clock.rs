@@ -31,6 +31,8 @@ pub struct ClusterClock {
     seen: MonoMs,
     /// Whether this process knows a stamp that a leader made since it started.
     is_current: bool,
+    /// How far the clock was ahead of the last stamp that a leader reported.
+    lead: Option<Duration>,
 }
 
 impl ClusterClock {
@@ -60,7 +62,15 @@ impl ClusterClock {
     /// Like [`observe`](Self::observe), for a stamp that a leader has just made.
     pub fn synchronize(&mut self, stamp: UnixMs, mono: MonoMs) -> Duration {
         self.is_current = true;
+        self.lead = Some(self.read(mono).since(stamp));
         self.observe(stamp, mono)
+    }
+
+    /// How far this clock was ahead of the leader's when it last heard from a leader; `None` before that.
+    ///
+    /// A delayed message makes the leader look behind, so the result is an upper bound.
+    pub fn lead(&self) -> Option<Duration> {
+        self.lead
     }
 
     /// The stamp for a leader's entry at `mono`: the wall clocks' time, or the cluster clock if that is
@@ -267,6 +277,22 @@ mod tests {
         let mut clock = at(1_000, 50);
         assert_eq!(clock.observe(UnixMs(1_010), MonoMs(80)), Duration::ZERO);
         assert_eq!(clock.read(MonoMs(80)), UnixMs(1_029));
+    }
+
+    #[test]
+    fn its_lead_lasts_until_the_leader_catches_up() {
+        let mut clock = at(9_000, 50);
+        assert_eq!(clock.lead(), None);
+
+        clock.synchronize(UnixMs(2_000), MonoMs(50));
+        assert_eq!(clock.lead(), Some(Duration::from_secs(7)));
+
+        clock.synchronize(UnixMs(9_500), MonoMs(50));
+        assert_eq!(clock.lead(), Some(Duration::ZERO));
+
+        // An old log entry says nothing about the leader's clock.
+        clock.observe(UnixMs(1_000), MonoMs(50));
+        assert_eq!(clock.lead(), Some(Duration::ZERO));
     }
 
     #[test]

@@ -534,6 +534,10 @@ impl StateView for Node {
         self.0.local.journal_fails.store(!works, Ordering::Relaxed);
     }
 
+    fn max_clock_lead(&self) -> Option<Duration> {
+        self.0.local.clock.lead()
+    }
+
     fn contact_duration(&self) -> Duration {
         self.0.local.contact_duration()
     }

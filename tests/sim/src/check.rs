@@ -6,9 +6,9 @@ use std::time::Duration;
 use evermint_core::command::{
     AbandonTicket, Answer, Command, CommitMint, ExpireTicket, FailMint, GrantTicket,
 };
-use evermint_core::credential::{Credential, Phase, TicketEnd, Verdict};
+use evermint_core::credential::{Credential, Doubt, Phase, TicketEnd, Verdict};
 use evermint_core::derived;
-use evermint_core::doubt::{GraceWindow, last_resort};
+use evermint_core::doubt::GraceWindow;
 use evermint_core::id::CredentialId;
 use evermint_core::invariant;
 use evermint_core::state::State;
@@ -162,7 +162,7 @@ impl World {
             .zip(owner_time)
             .is_some_and(|(window, now)| now > window.last_start);
         let is_last_retry = is_closed_for_owner
-            && last_resort(self.consensus.state(), was, doubt) <= ticket.granted_at;
+            && is_new_token_needed(self.consensus.state(), was, doubt, ticket.granted_at);
         let relies_on_grace = is_in_grace && !is_last_retry;
         if is_early && (relies_on_grace || !doubt.is_lost()) {
             self.hasty.insert(ticket.id);
@@ -583,4 +583,25 @@ fn successor(token: RefreshToken) -> RefreshToken {
         serial: token.serial + 1,
         ..token
     }
+}
+
+/// Whether the single-use rules in docs/guarantees.md let a retry at `at` stop waiting: somebody has asked for a token,
+/// or an access token that depends on the refresh is about to expire.
+///
+/// This restates the rule and does not call the product's, so that a fault there cannot hide itself.
+fn is_new_token_needed(state: &State, credential: &Credential, doubt: &Doubt, at: UnixMs) -> bool {
+    let validity = |credential: &Credential| {
+        let value = credential.value.as_ref()?;
+        Some((value.issued_at, value.expires_at?))
+    };
+    let borrowed = derived::borrowers(state, &credential.id)
+        .filter_map(|child| validity(child))
+        .filter(|(_, expiry)| *expiry > doubt.since);
+    let tokens: Vec<_> = validity(credential).into_iter().chain(borrowed).collect();
+
+    let is_about_to_expire = |(issued, expiry): &(UnixMs, UnixMs)| {
+        let margin = (expiry.since(*issued) / 8).min(Duration::from_secs(60));
+        expiry.since(at) <= margin
+    };
+    doubt.is_wanted || tokens.is_empty() || tokens.iter().any(is_about_to_expire)
 }

@@ -107,6 +107,7 @@ impl World {
         if self.mutant == Some(Mutant::SkipDeadline) {
             facts.budget = Duration::from_secs(365 * 86_400);
         }
+        facts.max_clock_lead = replica.clock.lead();
         let clocks = replica.hardware.read(self.now);
         let now = Now {
             clocks,

@@ -55,6 +55,9 @@ pub struct Facts {
     pub revoked: Vec<TicketId>,
     /// Whether the issuer admits a request now.
     pub is_admitted: bool,
+    /// The most that this replica's cluster clock can be ahead of the leader's. The caller sets it from
+    /// [`ClusterClock::lead`](crate::clock::ClusterClock::lead).
+    pub max_clock_lead: Option<Duration>,
     /// The credential from which this one is derived.
     pub parent: Option<Arc<Credential>>,
     /// The derived credential that is first in line for a ticket of this one.
@@ -106,6 +109,7 @@ impl Facts {
             grace,
             revoked: awaited(state, id).collect(),
             is_admitted: true,
+            max_clock_lead: None,
         }
     }
 

@@ -27,7 +27,8 @@
 //! - Send [`Event::Changed`] after a change of the credential or its shard, and [`Event::Woken`] at the
 //!   time of the newest [`Action::WakeAt`] or when the cluster clock jumps ahead. Additional events are
 //!   harmless.
-//! - Pass facts from this replica's applied state, never older than those of the previous step.
+//! - Pass facts from this replica's applied state, never older than those of the previous step. Set
+//!   [`Facts::max_clock_lead`] in them.
 //! - After each step, ask for the issuer's admission if [`Owner::needs_admission`], and return it if not. Send
 //!   [`Event::Changed`] when it is given, with [`Facts::is_admitted`].
 //! - Run at most one `Owner` for each credential in a process. Create it when this replica owns the
@@ -76,6 +77,10 @@ pub const JOURNAL_WAIT: Duration = Duration::from_secs(2);
 
 /// Interval between checks whether the applied state has caught up with a command's result.
 pub const LAG_POLL: Duration = Duration::from_millis(250);
+
+/// Interval between checks whether the leader's clock has caught up, while a mint is due only by this replica's clock.
+/// No event announces that, because neither the state nor this replica's clock changes.
+pub const CLOCK_LEAD_POLL: Duration = Duration::from_secs(5);
 
 /// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -437,12 +442,21 @@ impl Owner {
 
         if let Some((ticket, end)) = self.unsettled(facts) {
             self.stage = self.settle(ticket, end, out);
-        } else if let Some(flight) = Flight::due(now, self.clock_lead, facts, fresh) {
+        } else if let Some(flight) = Flight::due(now, self.remaining_lead(facts), facts, fresh) {
             self.is_queued = !facts.is_admitted;
             if facts.is_admitted {
                 self.stage = self.request(Box::new(flight), out);
             }
         }
+    }
+
+    /// The part of the lead at the newest grant that the leader has not made up since.
+    ///
+    /// Only a grant measures the lead again. Without this limit, an outdated lead would postpone that very grant, and
+    /// the token would expire (simulation seed 16696).
+    fn remaining_lead(&self, facts: &Facts) -> Duration {
+        let limit = facts.max_clock_lead.unwrap_or(Duration::MAX);
+        self.clock_lead.min(limit)
     }
 
     /// Whether `facts` include the results of the commands that this owner has proposed.
@@ -595,10 +609,12 @@ impl Owner {
         self.retry_at = now + full / 2 + full / 2 * spread / 1024;
     }
 
-    /// When this replica may request its next ticket; `None` if it does not own the shard or no mint is scheduled.
+    /// When to check whether this replica may request its next ticket; `None` if it does not own the shard or no mint
+    /// is scheduled.
     fn next_mint_at(&self, now: Now, facts: &Facts) -> Option<MonoMs> {
         let due = facts.owned.and(facts.due_at(now.cluster))?;
-        let until_due = (due + self.clock_lead).since(now.cluster);
+        let until_due_for_leader = (due + self.remaining_lead(facts)).since(now.cluster);
+        let until_due = until_due_for_leader.min(due.since(now.cluster) + CLOCK_LEAD_POLL);
         let until_recovered = facts.recovery_grace.saturating_sub(now.contact_duration);
 
         let wait = until_due.max(until_recovered);

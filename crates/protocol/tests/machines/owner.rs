@@ -28,6 +28,8 @@ struct Bench {
     clocks: Clocks,
     contact_duration: Duration,
     is_admitted: bool,
+    /// How far the owner's cluster clock is ahead of the leader's, which is `world.clock`.
+    lead: Option<Duration>,
     tickets: u128,
     proposed: Vec<Command>,
     task: Option<MintTask>,
@@ -53,6 +55,7 @@ impl Bench {
             },
             contact_duration: Duration::from_secs(3_600),
             is_admitted: true,
+            lead: None,
             tickets: 100,
             proposed: Vec::new(),
             task: None,
@@ -85,11 +88,12 @@ impl Bench {
     fn step(&mut self, event: Event) -> Vec<&'static str> {
         let now = Now {
             clocks: self.clocks,
-            cluster: self.world.clock,
+            cluster: self.world.clock + self.lead.unwrap_or_default(),
             contact_duration: self.contact_duration,
         };
         let mut facts = self.facts();
         facts.is_admitted = self.is_admitted;
+        facts.max_clock_lead = self.lead;
         let tickets = &mut self.tickets;
         let actions = self.owner.step(event, now, &facts, || {
             *tickets += 1;
@@ -627,6 +631,34 @@ fn an_owner_whose_clock_is_ahead_of_the_leader_mints_once() {
     let (due, _) = bench.world.token().due().expect("it is due some time");
     bench.wait(due.0 - bench.world.clock.0);
     assert_eq!(ahead(&mut bench, Event::Woken), ["grant-ticket"]);
+}
+
+#[test]
+fn an_owner_mints_on_time_when_the_leader_catches_up_with_its_clock() {
+    const LEAD: u64 = 2 * 86_400_000;
+
+    // The leader makes up none, a little, half or all of the lead. It writes no entry, so no event reaches the owner.
+    for jump in [0, 60_000, LEAD / 2, LEAD] {
+        let mut bench = Bench::new();
+        bench.lead = Some(Duration::from_millis(LEAD));
+        assert_eq!(bench.step(Event::Changed), ["grant-ticket"]);
+        bench.answer();
+        bench.written();
+        bench.step(Event::Minted(Ok(minted("a"))));
+        bench.written();
+        assert_eq!(bench.answer(), ["forget"]);
+
+        bench.world.clock = bench.world.clock + Duration::from_millis(jump);
+        bench.lead = Some(Duration::from_millis(LEAD - jump));
+        let (due, _) = bench.world.token().due().expect("a mint is scheduled");
+        let earliest = due.max(bench.world.clock);
+        let latest = earliest + Duration::from_secs(5);
+
+        let actions = (0..10_000).map(|_| bench.sleep()).find(|a| !a.is_empty());
+        assert_eq!(actions, Some(vec!["grant-ticket"]), "jump of {jump} ms");
+        let at = bench.world.clock;
+        assert!(earliest <= at && at <= latest, "jump of {jump} ms: {at:?}");
+    }
 }
 
 #[test]

@@ -55,6 +55,11 @@ impl SharedClock {
         lock(&self.cluster).synchronize(stamp, boot)
     }
 
+    /// How far the cluster clock was ahead of the leader's at their last contact.
+    pub(crate) fn lead(&self) -> Option<Duration> {
+        lock(&self.cluster).lead()
+    }
+
     /// The wall clock of this machine. The cluster clock uses those of a majority.
     pub(crate) fn wall(&self) -> UnixMs {
         self.clock.read().wall

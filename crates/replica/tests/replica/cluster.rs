@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use evermint_core::command::{
@@ -493,6 +494,53 @@ async fn a_leader_that_was_just_started_serves_nothing_by_the_clock_of_its_earli
     };
     let now = tokio::time::timeout(BOUND, fit).await.unwrap();
     assert!(now >= before + HOUR, "{now:?} after {before:?}");
+}
+
+/// The clocks of this machine, with a boot time that can skip an hour. The cluster clock follows the boot time.
+#[derive(Default)]
+struct SkipsAnHour(AtomicBool);
+
+impl Clock for SkipsAnHour {
+    fn read(&self) -> Clocks {
+        let mut now = SystemClock.read();
+        if self.0.load(Ordering::Relaxed) {
+            now.boot = now.boot + HOUR;
+        }
+        now
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_learns_from_heartbeats_whether_its_clock_is_ahead_of_the_leader() {
+    let homes = [Home::new(), Home::new()];
+    let clocks: [Arc<SkipsAnHour>; 2] = Default::default();
+    let leader = start(Config {
+        bootstrap: Some(bootstrap()),
+        clock: clocks[0].clone(),
+        ..homes[0].config()
+    })
+    .await;
+    let follower = start(Config {
+        peers: vec![leader.peer_address().to_owned()],
+        clock: clocks[1].clone(),
+        ..homes[1].config()
+    })
+    .await;
+    all_members([&leader, &follower]).await;
+
+    clocks[1].0.store(true, Ordering::Relaxed);
+    until("the follower knows that it is ahead", || async {
+        follower.max_clock_lead().filter(|lead| *lead > HOUR / 2)
+    })
+    .await;
+
+    clocks[0].0.store(true, Ordering::Relaxed);
+    for node in [&follower, &leader] {
+        until("no replica is ahead of the leader", || async {
+            node.max_clock_lead().filter(|lead| lead.as_secs() < 5)
+        })
+        .await;
+    }
 }
 
 /// Forwards a connection with this bandwidth in each direction.
