@@ -137,7 +137,7 @@ async fn start(
     let (url, begun) = match begun.await {
         Ok(begun) => begun,
         Err(problem) => {
-            tracing::warn!(problem, "cannot begin a login at the OpenID provider");
+            tracing::warn!(problem, "cannot start a sign-in at the OpenID provider");
             return Ok(page(&console, to, Some(&problem)));
         }
     };
@@ -172,7 +172,7 @@ async fn finish(
     let mut response = match login.await {
         Ok(login) => enter(&console, address, &headers, login, begun.to).await?,
         Err(problem) => {
-            tracing::warn!(problem, "a login at the OpenID provider failed");
+            tracing::warn!(problem, "a sign-in at the OpenID provider failed");
             page(&console, begun.to, Some(&problem))
         }
     };

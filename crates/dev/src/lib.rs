@@ -41,9 +41,9 @@ const SETTLE: Duration = Duration::from_secs(15);
 
 const HELP: &str = "\
 Everything runs in this process, on loopback: three replicas; an OAuth issuer whose access tokens \
-last 15 seconds, and whose refresh tokens work once, or again within 30 seconds if its answer was \
+last 15 seconds, and whose refresh tokens work once, or again within 30 seconds if the response was \
 lost; a model API that accepts only live tokens; and an agent, through which a client calls that \
-API four times a second. Data and log are in a temporary directory. It is deleted at the end, \
+API four times a second. Data and log are in a temporary directory. It is deleted on exit, \
 unless something went wrong.
 
 In a terminal, k kills the leader and q quits. A killed replica starts again after 3 seconds. \

@@ -42,7 +42,7 @@ annotations:
   access_token_lifetime: 1 h
   refresh_token: replaced at each use
   tested: simulation
-  unclear: "Only older versions of the documentation name the end after 365 days."
+  unclear: "Only older versions of the documentation say that a grant expires after 365 days."
   verified: second-hand
   sources: |-
     https://mrrefactoring.github.io/jira.js/guide/oauth2-authentication

@@ -99,7 +99,7 @@ serviceAccount:
   annotations: {}
 
 workloadLogin:
-  # Pods of this cluster log in with their service account tokens. The replicas fetch the cluster's keys from the API
+  # Pods of this cluster authenticate with their service account tokens. The replicas fetch the cluster's keys from the API
   # server with their own service account, which needs no role.
   enabled: true
   apiServer: https://kubernetes.default.svc

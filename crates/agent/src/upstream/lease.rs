@@ -30,7 +30,7 @@ pub(crate) struct Lease {
     providers: Vec<(String, Option<String>)>,
 }
 
-/// Refuses a call if the sandbox's access has ended.
+/// Refuses a call if the sandbox no longer has access.
 pub(crate) fn check(snapshot: &Snapshot) -> Result<(), ErrorResponse> {
     snapshot.ended().map_or(Ok(()), |cause| Err(refusal(cause)))
 }
@@ -39,7 +39,7 @@ fn refusal(cause: &str) -> ErrorResponse {
     ErrorResponse::new(
         StatusCode::FORBIDDEN,
         "access-ended",
-        format!("the sandbox's access has ended: {cause}"),
+        format!("the sandbox no longer has access: {cause}"),
     )
 }
 

@@ -33,7 +33,7 @@ pub struct LinkArgs {
     /// A setting that selects this user's tenant, such as subdomain=acme (repeatable).
     #[arg(long, value_name = "KEY=VALUE")]
     config: Vec<KeyValue>,
-    /// Always begin with a page that names the app and the scopes, for a link in a mail or a chat.
+    /// Always begin with a page that names the app and the scopes, for a link sent by email or chat.
     #[arg(long)]
     show_page: bool,
 }

@@ -53,7 +53,10 @@ impl Render for v1::Connector {
         );
         fields.extend([
             ("users", self.connections.into()),
-            ("ended", problems(self.needs_reauthorization, Tone::Bad)),
+            (
+                "need a login",
+                problems(self.needs_reauthorization, Tone::Bad),
+            ),
             ("failing", problems(self.failing, Tone::Warn)),
             ("version", self.version.into()),
             ("created", absolute(self.created_at_ms).into()),

@@ -21,7 +21,7 @@ use crate::common::{DeleteArgs, PAGE, ReadArgs, all_pages, delete_all};
 const SET_EXAMPLES: &str = "\
 A request that names the model of a route uses that route; any other name goes to inference.local.
 
-The command checks the route by one small call from this machine, with the provider's live token and
+The command checks the route with one small call from this machine, with the provider's live token and
 through HTTPS_PROXY if it is set. A failed check is a warning: the route is set anyway.
 
 Examples:

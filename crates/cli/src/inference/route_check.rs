@@ -51,7 +51,7 @@ async fn check(
     };
     let resolved = client.gateways.read(request).await.map_err(not_possible)?;
     let snapshot = Snapshot::of_resolved(resolved);
-    note("checking the route by one small call to its model (--no-check skips this)");
+    note("checking the route with one small call to its model (--no-check skips this)");
     check_route(&snapshot, url, proxies::of_environment(), authorities).await
 }
 

@@ -413,7 +413,7 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
                 "{url}: {}; trying another replica",
                 status.message()
             )),
-            None => note(&format!("{url} ended the stream; trying another replica")),
+            None => note(&format!("{url} closed the stream; trying another replica")),
         }
         client.gateways.turn();
         tokio::time::sleep(RESUME).await;

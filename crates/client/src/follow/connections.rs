@@ -157,7 +157,7 @@ pub(crate) async fn authenticated<T>(
         let more = source
             .metadata()
             .await
-            .map_err(|e| CallFailure::transient(format!("no login: {e}")))?;
+            .map_err(|e| CallFailure::transient(format!("cannot authenticate: {e}")))?;
         for (name, value) in more {
             request.metadata_mut().insert(name, header("", &value)?);
         }

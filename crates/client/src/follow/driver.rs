@@ -386,7 +386,7 @@ impl Driver {
     /// Drops the bundle. The driver keeps trying, because the sandbox may get new credentials.
     fn end_access(&mut self, cause: &str) {
         if self.cache.clear() {
-            tracing::warn!({ names::CAUSE } = cause, "the sandbox's access has ended");
+            tracing::warn!({ names::CAUSE } = cause, "the sandbox no longer has access");
             self.publish(CacheChange::Changed, Some(cause));
         }
     }

@@ -57,7 +57,8 @@ fn app_fields(connector: &v1::Connector, return_to: &str) -> [Field; 4] {
         Field::text("connect_url", "Connect page")
             .value(connector.connect_url.as_str())
             .hint(
-                "The page of your app where a user connects. Agents get it when a login is needed.",
+                "The page of your app where a user connects. Programs receive this URL \
+                 when the user has to log in.",
             )
             .rare(connector.connect_url.is_empty()),
         Field::text("keep_alive_ms", "Keep-alive")

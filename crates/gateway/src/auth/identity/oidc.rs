@@ -82,7 +82,9 @@ impl OidcVerifier {
         };
         let claims = self.keys.verify(id_token, &expected, now).await?;
         if claims.values("nonce", false) != [nonce] {
-            return Err(error::unauthenticated("the token belongs to another login"));
+            return Err(error::unauthenticated(
+                "the ID token belongs to another sign-in attempt",
+            ));
         }
         self.user(&claims)
     }
