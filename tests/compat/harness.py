@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import atexit
 import json
 import os
 import socket
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -30,6 +32,8 @@ CONNECTOR = (
 
 eventually = replicas.wait_for
 _used_ports: set[int] = set()
+_home = tempfile.TemporaryDirectory()
+atexit.register(_home.cleanup)
 
 
 def target_dir() -> Path:
@@ -42,10 +46,10 @@ def program_under_test() -> Path:
 
 
 def environment() -> dict[str, str]:
-    """The environment without the settings of the person who runs the checks."""
-    inherited = {k: v for k, v in os.environ.items() if not k.startswith("EVERMINT_")}
+        """An environment without the settings, files and cloud identities of the person who runs the checks."""
+    isolated = {"PATH": os.environ["PATH"], "HOME": _home.name, **replicas.METADATA_OVERRIDES}
     # `inference set` must not call a real API.
-    return inherited | {"EVERMINT_NO_CHECK": "true", "DECLARED_KEY": "declared-key"}
+    return isolated | {"EVERMINT_NO_CHECK": "true", "DECLARED_KEY": "declared-key"}
 
 
 def run(*command: str | Path, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
