@@ -103,6 +103,8 @@ impl<'a> Attempts<'a> {
         let betas = betas.then(|| vertex::betas(&call.head.headers));
         let is_own = |model: &str| likeness(model, route.model()).is_some();
         let is_for_other_model = is_claude && !call.model.as_deref().is_some_and(is_own);
+
+        // Calls of one kind share the attempt that last worked. Calls without alternatives have no kind.
         let is_other = matches!(call.call, RoutableCall::Other { .. });
         let location = Location::of(&base_url);
         let may_differ = fallback.is_some() || location.is_some() || is_for_other_model;
@@ -114,12 +116,15 @@ impl<'a> Attempts<'a> {
                 "{name} {base_url} {model:?} {protocol} {counts} {is_for_other_model} {betas:?}"
             )
         });
+
         let plain = |route: Route<'_>| Attempt {
             route: route.name().to_owned(),
             ..Attempt::default()
         };
         let known = kind.as_deref().and_then(|kind| working.get(kind));
         let first = known.unwrap_or_else(|| plain(route));
+
+        // Queue the other places to try: the second base URL, and other providers that may hold a stored object.
         let mut elsewhere = VecDeque::from_iter(fallback.map(|_| Attempt {
             is_fallback: !first.is_fallback,
             ..plain(route)
@@ -128,6 +133,7 @@ impl<'a> Attempts<'a> {
             let others = route::other_providers(snapshot, route, call.call);
             elsewhere.extend(others.into_iter().take(OTHER_ROUTES_MAX).map(plain));
         }
+
         Self {
             working,
             kind,

@@ -125,6 +125,8 @@ async fn send(
         model: Some(route.model().to_owned()),
     };
     let text = body.to_string();
+
+    // Make the same attempts as a real call, so that the check agrees with the agent.
     let working = WorkingAttempts::default();
     let mut attempts = Attempts::new(&working, snapshot, route, &routed);
     let answer = loop {
@@ -137,6 +139,7 @@ async fn send(
         };
         let request = routed.request(route, &attempts.current, &mut content)?;
         let host = request.uri().host().unwrap_or_default().to_owned();
+
         let outcome = match upstream.call(request, deadline).await {
             Ok(mut answer) => {
                 answer.extensions_mut().insert(Host(host));
@@ -151,10 +154,12 @@ async fn send(
                 Err(ErrorResponse::temporary(reason, text))
             }
         };
+
         if let Some(outcome) = attempts.judge(outcome, true).await {
             break outcome?;
         }
     };
+
     let (answer, text) = read(answer).await?;
     let text = match answer.status().is_success() {
         true => model_text(&text),

@@ -98,6 +98,7 @@ pub(crate) fn choose<'a>(
             "no gateway has sent this sandbox's bundle yet",
         ));
     }
+
     if let Some(name) = named {
         let text = match snapshot.route(name) {
             Some(route) if takes(route, call) => return Ok(route),
@@ -106,12 +107,16 @@ pub(crate) fn choose<'a>(
         };
         return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no-route", text));
     }
+
+    // If any route serves the requested model, only such routes are candidates.
     let alike = |route: &Route<'_>| likeness(model?, route.model());
     let is_asked_for = snapshot.routes().any(|route| alike(&route).is_some());
     let candidates = || {
         let routes = snapshot.routes();
         routes.filter(|route| !is_asked_for || alike(route).is_some())
     };
+
+    // The lowest rank wins: first by model, then by protocol, then by name.
     let rank = |route: &Route<'_>| {
         let is_further = !declares(*route, call.protocol());
         let is_unfit = is_unfit(route.model(), call);

@@ -314,6 +314,7 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
     if let Some(login) = route.login_required() {
         return Err(ErrorResponse::login_required(login));
     }
+
     let token = route.token();
     token.usable().map_err(|why| {
         let (route, provider) = (route.name(), route.provider());
@@ -322,6 +323,8 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
     })?;
     let value = token.value().and_then(|secret| secret.expose_str());
     let value = value.ok_or_else(|| unusable(route, "its credential has no single text value"))?;
+
+    // Bedrock takes an API key, which is derived from the AWS credentials.
     let made = bedrock::needs_key(route)
         .then(|| {
             bedrock::key(route)
@@ -329,6 +332,7 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
         })
         .transpose()?;
     let value = made.as_deref().unwrap_or(value);
+
     let unfit = || {
         unusable(
             route,
@@ -356,6 +360,7 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
             return uri.map_err(|_| unfit());
         }
     };
+
     let mut header: HeaderValue = text.parse().map_err(|_| unfit())?;
     header.set_sensitive(true);
     headers.insert(name, header);

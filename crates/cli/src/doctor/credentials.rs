@@ -13,7 +13,7 @@ use super::connect;
 use crate::common::ListArgs;
 use crate::common::context::ClientContext;
 use crate::doctor::view::{CheckLevel, CheckResults};
-use crate::refresh::refresh_status;
+use crate::refresh::refresh_status::{self, RefreshQuery};
 
 /// Up to this number, credentials with the same verdict get a finding each; more share one.
 const SINGLE_MAX: usize = 10;
@@ -27,7 +27,7 @@ pub async fn check(
     client: &ClientContext,
     findings: &mut CheckResults,
 ) {
-    match refresh_status::list(workspaces, false, false, client).await {
+    match refresh_status::list(workspaces, RefreshQuery::default(), client).await {
         Ok(list) => {
             let workspace = (!workspaces.all_workspaces).then_some(client.workspace.as_str());
             credentials(&list, workspace, findings);

@@ -76,14 +76,12 @@ async fn gather(args: &RefreshStatusArgs, client: &ClientContext) -> Result<Refr
             client.gateways.read(request).await?
         }
         None => {
-            let all = labelled(
-                &args.workspaces,
-                unique(args.label.clone())?,
-                args.problems,
+            let query = RefreshQuery {
+                labels: unique(args.label.clone())?,
+                problems: args.problems,
                 consistent,
-                client,
-            )
-            .await?;
+            };
+            let all = list(&args.workspaces, query, client).await?;
             v1::GetRefreshStatusResponse {
                 refreshes: all.refreshes,
                 position: all.position,
@@ -102,21 +100,21 @@ async fn gather(args: &RefreshStatusArgs, client: &ClientContext) -> Result<Refr
     })
 }
 
+/// Which refreshes to list. By default, all that the replica knows of.
+#[derive(Debug, Default)]
+pub struct RefreshQuery {
+    /// Only those of providers with these labels.
+    pub labels: Labels,
+    /// Only those that have a problem.
+    pub problems: bool,
+    /// The replica catches up with the leader first.
+    pub consistent: bool,
+}
+
 /// Reads all pages of refreshes; those of the oldest provider come first.
 pub async fn list(
     workspaces: &ListArgs,
-    problems: bool,
-    consistent: bool,
-    client: &ClientContext,
-) -> Result<v1::ListRefreshesResponse> {
-    labelled(workspaces, Labels::new(), problems, consistent, client).await
-}
-
-async fn labelled(
-    workspaces: &ListArgs,
-    labels: Labels,
-    problems: bool,
-    consistent: bool,
+    query: RefreshQuery,
     client: &ClientContext,
 ) -> Result<v1::ListRefreshesResponse> {
     let mut request = v1::ListRefreshesRequest {
@@ -124,18 +122,20 @@ async fn labelled(
         all_workspaces: workspaces.all_workspaces,
         page_size: PAGE,
         page_token: String::new(),
-        consistent,
-        problems,
-        labels,
+        consistent: query.consistent,
+        problems: query.problems,
+        labels: query.labels.clone(),
     };
+
     let (mut refreshes, mut expired_static) = (Vec::new(), Vec::new());
     let mut line = ProgressLine::default();
     loop {
         let gateways = &client.gateways;
         let page = gateways.read_unless(Code::Unimplemented, request.clone());
         let Some(mut page) = page.await? else {
-            return one_by_one(workspaces, problems, consistent, client).await;
+            return one_by_one(workspaces, &query, client).await;
         };
+
         refreshes.append(&mut page.refreshes);
         expired_static.append(&mut page.expired_static);
         if page.next_page_token.is_empty() {
@@ -146,6 +146,7 @@ async fn labelled(
                 ..page
             });
         }
+
         if page.next_page_token == request.page_token {
             bail!("the gateway repeats a page of the list");
         }
@@ -157,8 +158,7 @@ async fn labelled(
 /// Asks for each provider, because replicas of release 0.1.1 have no list.
 async fn one_by_one(
     workspaces: &ListArgs,
-    problems: bool,
-    consistent: bool,
+    query: &RefreshQuery,
     client: &ClientContext,
 ) -> Result<v1::ListRefreshesResponse> {
     let mut all = v1::ListRefreshesResponse {
@@ -170,13 +170,13 @@ async fn one_by_one(
             workspace: provider.workspace.clone(),
             provider: provider.name,
             credential_key: String::new(),
-            consistent,
+            consistent: query.consistent,
         };
         let answer = client.gateways.read(request).await?;
         (all.position, all.staleness_ms) = (answer.position, answer.staleness_ms);
         all.server_time_ms = answer.server_time_ms;
         let wanted = answer.refreshes.into_iter();
-        for mut refresh in wanted.filter(|refresh| !problems || refresh.has_problem()) {
+        for mut refresh in wanted.filter(|refresh| !query.problems || refresh.has_problem()) {
             refresh.workspace.clone_from(&provider.workspace);
             // That release has no field for it.
             refresh.stopped_by_restore = refresh.verdict() == v1::Verdict::NeedsReauthorization

@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::mint_outcome::MintOutcome;
-use super::refresh_status;
+use super::refresh_status::{self, RefreshQuery};
 use crate::common::ListArgs;
 use crate::common::context::ClientContext;
 use crate::common::out::Render;
@@ -101,7 +101,12 @@ async fn select(
     workspaces: &ListArgs,
     client: &ClientContext,
 ) -> Result<Vec<v1::RefreshStatus>> {
-    let listed = refresh_status::list(workspaces, !args.all, true, client).await?;
+    let query = RefreshQuery {
+        problems: !args.all,
+        consistent: true,
+        ..RefreshQuery::default()
+    };
+    let listed = refresh_status::list(workspaces, query, client).await?;
     let mut selected = listed.refreshes;
     selected.retain(|refresh| {
         let is_pushed = refresh.strategy.parse().is_ok_and(Strategy::is_pushed);
@@ -162,7 +167,7 @@ async fn follow(
     let mut line = ProgressLine::default();
     let mut until = Instant::now() + wait.get();
     loop {
-        let listed = refresh_status::list(workspaces, false, false, client).await?;
+        let listed = refresh_status::list(workspaces, RefreshQuery::default(), client).await?;
         let listed = listed.refreshes.iter();
         let statuses: BTreeMap<_, _> = listed
             .map(|s| ((&s.workspace, &s.provider, &s.credential_key), s))

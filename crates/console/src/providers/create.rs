@@ -255,8 +255,10 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
     let can_log_in = !profiles::redirect_uri(&visit).await?.is_empty();
     let profile = found.profile();
     let way = Way::chosen(&Way::all(profile, can_log_in), &visit);
+
     let mut credentials = profiles::secrets(&typed);
     credentials.retain(|name, _| !MORE.ends_with(&format!(".{name}")));
+
     let refresh = |credential: &ProfileCredential, strategy: Strategy| {
         let usual = credential.env_vars.first().map_or("", |key| key.as_str());
         let key = evermint_report::words::text_or(typed.get("credential_key"), usual);
@@ -269,6 +271,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
             ..Default::default()
         }
     };
+
     let name = typed.text("name");
     let refresh = match way {
         Way::Login(credential, spec) => {
@@ -295,6 +298,7 @@ pub(super) async fn create(visit: Visit, typed: Typed) -> Result<Done, Rejected>
         }
         Way::Static => None,
     };
+
     let request = v1::CreateProviderRequest {
         workspace: visit.workspace.to_string(),
         name: name.clone(),

@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use evermint_cli::common::context::ClientContext;
 use evermint_cli::common::queries;
 use evermint_cli::keys;
-use evermint_cli::refresh::refresh_status;
+use evermint_cli::refresh::refresh_status::{self, RefreshQuery};
 use evermint_process::stdio;
 use evermint_proto::v1;
 use evermint_report::page::wall_ms;
@@ -90,7 +90,7 @@ impl SupportBundleArgs {
         archive.add_json("doctor.json", Ok(findings))?;
         archive.add_json("cluster.json", queries::cluster(client).await)?;
         archive.add_json("keys.json", keys::status(client, false).await)?;
-        let refreshes = refresh_status::list(&workspaces, false, false, client).await;
+        let refreshes = refresh_status::list(&workspaces, RefreshQuery::default(), client).await;
         archive.add_json("refreshes.json", refreshes.map(|list| list.refreshes))?;
         archive.add_json("audit.json", audit(client).await)?;
         match metrics {

@@ -105,3 +105,20 @@ pub(super) enum Flow {
     /// The user enters a code on another device (RFC 8628).
     Device,
 }
+
+impl LoginArgs {
+    pub(super) fn page_opener(&self) -> PageOpener {
+        if self.no_browser {
+            PageOpener::User
+        } else {
+            PageOpener::Evermint
+        }
+    }
+}
+
+/// Who opens the login page in a browser.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PageOpener {
+    Evermint,
+    User,
+}

@@ -16,6 +16,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use url::Url;
 
+use super::args::PageOpener;
+
 /// Maximum size of a redirected request in bytes, and the time to read it. Browsers send all cookies of `localhost`.
 const REQUEST_MAX: usize = 64 * 1024;
 const REQUEST_TIME: Duration = Duration::from_secs(10);
@@ -116,11 +118,11 @@ impl Redirect {
         self,
         login: E,
         page: &Url,
-        opens_browser: bool,
+        opener: PageOpener,
     ) -> Result<E::Outcome> {
         let can_paste = self.listener.is_none() || std::io::stdin().is_terminal();
         note(&format!("log in at {page}"));
-        if opens_browser {
+        if opener == PageOpener::Evermint {
             open(page);
         }
 

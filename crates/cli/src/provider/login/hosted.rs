@@ -85,7 +85,7 @@ pub(super) async fn log_in(
     }
 
     let page: Url = link.url.parse().context("the cluster's link")?;
-    let returned = redirect.receive(Confirmation, &page, !args.no_browser);
+    let returned = redirect.receive(Confirmation, &page, args.page_opener());
     let returned = tokio::time::timeout(args.timeout.get(), returned).await;
 
     let request = v1::ConfirmProviderLinkRequest {

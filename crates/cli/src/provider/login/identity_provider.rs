@@ -12,6 +12,7 @@ use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use url::Url;
 
+use super::args::PageOpener;
 use super::browser::Redirect;
 use super::draft::{Draft, setting};
 
@@ -68,7 +69,7 @@ pub(super) async fn log_in(
     minter: &HttpMinter,
     provider: IssuerMetadata,
     draft: &mut Draft,
-    opens_browser: bool,
+    opener: PageOpener,
 ) -> Result<()> {
     let client_id = value(draft, CLIENT_ID).unwrap_or_default().to_owned();
     let mut config = RefreshConfig::new(Strategy::OAuth2RefreshToken, &provider.token_endpoint);
@@ -96,7 +97,7 @@ pub(super) async fn log_in(
     };
     let login = login.at(Some(issuer));
     let page = page.map_err(usage)?;
-    let code = redirect.receive(login, &page, opens_browser).await?;
+    let code = redirect.receive(login, &page, opener).await?;
 
     let (id_token, refresh_token) = minter.id_token(&config, &secrets, &code.material).await?;
     draft.offer(ID_TOKEN, id_token.expose_str().unwrap_or_default());

@@ -75,7 +75,7 @@ pub async fn login(args: LoginArgs, client: &ClientContext) -> Result<ExitCode> 
                 identity_provider::configure(&web()?, id, issuer, &mut draft).await?
         {
             let minter = HttpMinter::new(&here()?)?;
-            identity_provider::log_in(&minter, found, &mut draft, !args.no_browser).await?;
+            identity_provider::log_in(&minter, found, &mut draft, args.page_opener()).await?;
         }
         Ok(())
     };
@@ -275,5 +275,5 @@ async fn in_browser(
         .get("client_id")
         .context("the plan has no client_id")?;
     let page = login.url(&plan.page, client_id).map_err(usage)?;
-    redirect.receive(login, &page, !args.no_browser).await
+    redirect.receive(login, &page, args.page_opener()).await
 }

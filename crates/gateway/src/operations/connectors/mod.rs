@@ -30,6 +30,15 @@ const DELETE_TIME: Duration = Duration::from_secs(10);
 /// The number of connections that it deletes at the same time.
 const DELETE_BATCH: usize = 64;
 
+/// What the deletion of a connector does about its users' connections.
+#[derive(Clone, Copy)]
+pub(crate) enum ConnectionPolicy {
+    /// The deletion is refused if there are any.
+    Refuse,
+    /// They are deleted first.
+    Delete { keeps_grants: bool },
+}
+
 impl Operations {
     /// Deletes a connector. The result is whether it did, and the number of connections that remain.
     pub(crate) async fn delete_connector(
@@ -37,8 +46,7 @@ impl Operations {
         call: &Call,
         workspace: &Workspace,
         name: &Name,
-        with_connections: bool,
-        keeps_grants: bool,
+        connections: ConnectionPolicy,
     ) -> Result<Written<(bool, usize)>, Error> {
         let permit = call.require(Role::Maintainer, workspace)?;
         let unfinished = |remaining, state: Arc<State>| Written {
@@ -46,13 +54,17 @@ impl Operations {
             position: state.meta.position,
             state,
         };
+
         let state = self.replica.read(true).await?;
         let Some(connector) = connector_named(&state, workspace, name) else {
             return Ok(unfinished(0, state));
         };
         let id = connector.id;
+
         // Otherwise the users would lose their grants, and the connector would stay.
-        if with_connections && !is_used(&state, id) {
+        if let ConnectionPolicy::Delete { keeps_grants } = connections
+            && !is_used(&state, id)
+        {
             drop(state);
             self.delete_connections(&permit, id, keeps_grants).await?;
             let state = self.state();
@@ -61,6 +73,7 @@ impl Operations {
                 return Ok(unfinished(remaining, state));
             }
         }
+
         let command = Command::DeleteProvider(DeleteProvider { id });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|is_deleted, _| (is_deleted, 0)))

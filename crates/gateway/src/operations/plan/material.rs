@@ -72,6 +72,7 @@ impl Sorted {
         let file = self.google_file(profile);
         let names = self.settings.keys().chain(request.material_names());
         let strategy = file.or(request.strategy);
+
         // The refresh token may be stored, or come with a login.
         let token = strategy
             .filter(|s| s.has_lasting_grant())
@@ -87,42 +88,66 @@ impl Sorted {
             key: request.key.as_ref(),
             strategy,
         });
+
         if let Some((credential, spec)) = found {
             let mut material = RequestMaterial::new(spec, request);
-            for name in material.names(self.served.keys()) {
-                if let Some(given) = self.served.remove(&name) {
-                    let file = GoogleFile::read(&plain_text(given.text()));
-                    if let Some(project) = file.as_ref().and_then(GoogleFile::quota_project) {
-                        self.set_project(profile, "quota_project_id", project);
-                    }
-                    if let Some(project) = file.and_then(GoogleFile::project) {
-                        self.set_project(profile, "project_id", project);
-                    }
-                    let field = ("credentials", name.as_str());
-                    if given.is_kept() {
-                        material.keep(&name, given.expires_at);
-                    } else {
-                        material.put(validator, field, given.text(), given.expires_at);
-                    }
-                }
-            }
-            for name in material.names(self.settings.keys()) {
-                // If a setting has the same meaning, such as the region, the value also stays a setting.
-                if profile.config.iter().any(|key| key.is_called(&name)) {
-                    continue;
-                }
-                if let Some(value) = self.settings.remove(&name) {
-                    material.put(validator, ("config", &name), &value, None);
-                }
-            }
+            self.move_credentials(&mut material, validator, profile);
+            self.move_settings(&mut material, validator, profile);
             self.has_material = !material.sources.is_empty();
             let mut request = material.finish();
             request.key = request.key.or_else(|| credential.env_vars.first().cloned());
             self.refresh = Some(request);
         }
+
+        // A refresh that names no credential is for the profile's first minted one.
         if let Some(request) = self.refresh.as_mut().filter(|r| r.key.is_none()) {
             let mut minted = profile.credentials.iter().filter(|c| !c.refresh.is_empty());
             request.key = minted.find_map(|c| c.env_vars.first()).cloned();
+        }
+    }
+
+    /// Moves the credentials that are material into `material`. A Google credential file also supplies its projects.
+    fn move_credentials(
+        &mut self,
+        material: &mut RequestMaterial<'_>,
+        validator: &mut RequestValidator,
+        profile: &Profile,
+    ) {
+        for name in material.names(self.served.keys()) {
+            if let Some(given) = self.served.remove(&name) {
+                let file = GoogleFile::read(&plain_text(given.text()));
+                if let Some(project) = file.as_ref().and_then(GoogleFile::quota_project) {
+                    self.set_project(profile, "quota_project_id", project);
+                }
+                if let Some(project) = file.and_then(GoogleFile::project) {
+                    self.set_project(profile, "project_id", project);
+                }
+
+                let field = ("credentials", name.as_str());
+                if given.is_kept() {
+                    material.keep(&name, given.expires_at);
+                } else {
+                    material.put(validator, field, given.text(), given.expires_at);
+                }
+            }
+        }
+    }
+
+    /// Moves the settings that are material into `material`.
+    fn move_settings(
+        &mut self,
+        material: &mut RequestMaterial<'_>,
+        validator: &mut RequestValidator,
+        profile: &Profile,
+    ) {
+        for name in material.names(self.settings.keys()) {
+            // If a setting has the same meaning, such as the region, the value also stays a setting.
+            if profile.config.iter().any(|key| key.is_called(&name)) {
+                continue;
+            }
+            if let Some(value) = self.settings.remove(&name) {
+                material.put(validator, ("config", &name), &value, None);
+            }
         }
     }
 

@@ -20,6 +20,7 @@ use super::{Services, named, open, page};
 use crate::auth::caller::Call;
 use crate::error::Error;
 use crate::operations::commit::{Probe, Verification, Wait};
+use crate::operations::connectors::ConnectionPolicy;
 use crate::operations::connectors::links::LinkRequest;
 use crate::operations::login::address::web_address;
 use crate::operations::page::PageRequest;
@@ -96,14 +97,16 @@ impl Connectors for Services {
     ) -> Result<Response<v1::DeleteConnectorResponse>, Status> {
         let (call, request) = open(request)?;
         let (workspace, name) = named(&request.workspace, "name", &request.name)?;
-        let with_connections = request.delete_connections;
-        let written = self.operations.delete_connector(
-            &call,
-            &workspace,
-            &name,
-            with_connections,
-            request.keep_grants,
-        );
+        let connections = if request.delete_connections {
+            ConnectionPolicy::Delete {
+                keeps_grants: request.keep_grants,
+            }
+        } else {
+            ConnectionPolicy::Refuse
+        };
+        let written = self
+            .operations
+            .delete_connector(&call, &workspace, &name, connections);
         let written = written.await?;
         let (deleted, remaining) = written.result;
         Ok(Response::new(v1::DeleteConnectorResponse {
