@@ -218,6 +218,13 @@ impl Render for Rotations {
         }
         let counts: Vec<_> = counts.iter().map(|(o, n)| format!("{n} {o}")).collect();
         page.line(counts.join(", "));
+        if self.rotations.iter().any(|r| r.outcome == MintOutcome::Due) {
+            page.line(
+                "due credentials are refreshed in the background; \
+                 `evermint provider refresh status` shows the results",
+            );
+        }
+
         let is_bad = |r: &&Rotation| !matches!(r.outcome, MintOutcome::Minted | MintOutcome::Due);
         let mut bad = self.rotations.iter().filter(is_bad);
         for r in bad.by_ref().take(NAMED_MAX) {
