@@ -42,9 +42,9 @@ impl App {
         app
     }
 
-    /// `URL` in `line` stands for the issuer.
+    /// `URL/` in `line` stands for the issuer. Without the slash, the placeholder could occur in a random confirmation.
     pub(super) fn run(&self, line: &str) -> Ran {
-        let line = line.replace("URL", &self.service.url);
+        let line = line.replace("URL/", &format!("{}/", self.service.url));
         self.site.run(&line.split_whitespace().collect::<Vec<_>>())
     }
 

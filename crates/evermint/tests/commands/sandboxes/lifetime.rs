@@ -1,9 +1,10 @@
 //! What a program under `agent run` gets, and for how long.
 
 use std::os::unix::process::ExitStatusExt as _;
+use std::time::Instant;
 
 use super::{Place, ends, through};
-use crate::site::ran;
+use crate::site::{BOUND, ran};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_end_stops_new_calls_and_open_streams() {
@@ -27,8 +28,20 @@ async fn each_end_stops_new_calls_and_open_streams() {
 async fn an_outage_ends_nothing_and_the_ttl_needs_no_cluster() {
     let place = Place::start().await;
     let (_lasting_agent, lasting) = place.run("--sandbox a", &[]);
-    let (_short_agent, short) = place.run("--provider a --ttl 5s", &[]);
-    let stream = place.call(&short, "/stream").await;
+
+    // On a busy machine, the start of the agent can use up the sandbox's whole lifetime. Then try a longer one.
+    let mut ttl = 5;
+    let (_short_agent, short, stream) = loop {
+        let began = Instant::now();
+        let (agent, short) = place.run(&format!("--provider a --ttl {ttl}s"), &[]);
+        if began.elapsed().as_secs() < ttl / 2 {
+            let stream = place.call(&short, "/stream").await;
+            break (agent, short, stream);
+        }
+        ttl *= 3;
+        assert!(ttl < BOUND.as_secs(), "the agent does not start in time");
+    };
+
     place.site.stop().await;
     ends(stream, "the ttl").await;
     for (program, status) in [(short, 403), (lasting, 200)] {
