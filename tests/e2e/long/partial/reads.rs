@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use evermint_harness::say;
+use evermint_harness::{eventually, say};
 use tokio::time::sleep;
 
-use super::{Fixture, Login};
+use super::{BOUND, Fixture, Login};
 
 /// A read that waits for a lease to end takes a second or more.
 const NO_WAIT: Duration = Duration::from_millis(500);
@@ -18,10 +18,20 @@ async fn a_replica_that_was_paused_serves_no_older_token_and_no_deleted_client()
         let (name, value) = (format!("gone-{round}"), format!("value-{round}"));
         let gone = fixture.client(&name).await;
         let (paused, other) = fixture.choose(is_leader).await;
+        let paused_id = fixture.status(paused).await.replica;
         fixture.cluster.pause(paused);
         fixture.set_token(other, &value).await;
         fixture.delete_client(other, &name).await;
-        let term = fixture.status(other).await.term;
+
+        // The status is a periodic sample, so it can still show the term of a paused leader.
+        let term = eventually("a running replica leads", BOUND, async || {
+            let status = fixture.status(other).await;
+            match status.leader {
+                Some(leader) if leader != paused_id => Ok(status.term),
+                leader => Err(format!("the leader is {leader:?}")),
+            }
+        })
+        .await;
         sleep(Duration::from_secs(4)).await;
         let reads = [&login, &gone].map(|login| tokio::spawn(fixture.read(paused, login)));
         sleep(Duration::from_millis(100)).await;

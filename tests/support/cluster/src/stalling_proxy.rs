@@ -42,8 +42,6 @@ impl StallingProxy {
     pub async fn before(upstream: SocketAddr) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
         let listener = listener.expect("a port on loopback");
-        // Use the shortest possible queue: one connection waits, others hang.
-        rustix::net::listen(&listener, 0).expect("a shorter queue");
         let mut proxy = Self {
             address: listener.local_addr().expect("its address"),
             upstream,
@@ -69,6 +67,8 @@ impl StallingProxy {
     /// Closes every connection, and accepts no more. Returns when connecting hangs.
     pub async fn shut(&mut self) {
         self.porter = None;
+        // Use the shortest possible queue: one connection waits, others hang.
+        rustix::net::listen(&self.listener, 0).expect("a shorter queue");
         while let Ok(connected) = timeout(HANGS, TcpStream::connect(self.address)).await {
             self.fillers.push(connected.expect("loopback connects"));
         }
@@ -77,6 +77,8 @@ impl StallingProxy {
     /// Accepts waiting and new connections.
     pub fn open(&mut self) {
         self.fillers.clear();
+        // With the short queue, the kernel could drop one of two clients that connect at the same time.
+        rustix::net::listen(&self.listener, 128).expect("a longer queue");
         let listener = Arc::clone(&self.listener);
         let connections = Arc::clone(&self.connections);
         let upstream = self.upstream;
