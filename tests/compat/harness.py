@@ -46,7 +46,7 @@ def program_under_test() -> Path:
 
 
 def environment() -> dict[str, str]:
-        """An environment without the settings, files and cloud identities of the person who runs the checks."""
+    """An environment without the settings, files and cloud identities of the person who runs the checks."""
     isolated = {"PATH": os.environ["PATH"], "HOME": _home.name, **replicas.METADATA_OVERRIDES}
     # `inference set` must not call a real API.
     return isolated | {"EVERMINT_NO_CHECK": "true", "DECLARED_KEY": "declared-key"}
