@@ -114,6 +114,18 @@ cluster identity export --out public
 cluster identity get
 cluster identity activate
 """
+# These options exist from 0.1.4 on.
+GATEWAY_COMMANDS = """
+provider create corp --type openai --credential OPENAI_API_KEY=key
+inference set corp.local --provider corp --model chat --url https://gateway.example.com/v1 --protocol openai \
+    --header X-Team:sales
+inference get corp.local
+sandbox create fenced --provider corp --allow-host example.com
+sandbox get fenced
+sandbox delete fenced
+inference delete corp.local
+provider delete corp
+"""
 JSON_PATHS = """
 providers providers/user providers/user/refreshes refreshes revocations webhooks routes audit cluster keys clients
 clients/other connectors connectors/crm connectors/crm/connections connectors/crm/connections/u-1 profiles/ledger
@@ -159,6 +171,8 @@ def answers(program: Path) -> Iterator[str]:
             yield from _json_api(replica)
         if replica.has_identity:
             yield from _commands(replica, IDENTITY_COMMANDS)
+        if replica.has_model_gateways:
+            yield from _commands(replica, GATEWAY_COMMANDS)
         yield from _profiles(replica)
         if not replica.is_first_release:
             yield from _replica_routes(replica)

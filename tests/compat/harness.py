@@ -138,6 +138,7 @@ class Replica(replicas.Replica):
         self.is_first_release = "--init" in self.help
         self.has_connectors = run(program, "connector", "--help", check=False).returncode == 0
         self.has_identity = run(program, "cluster", "identity", "--help", check=False).returncode == 0
+        self.has_model_gateways = "--protocol" in run(program, "inference", "set", "--help").stdout
 
     def options(self) -> list[str]:
         overrides = ",".join(f"{IDP}/{path}={self.issuer.url}/{path}" for path in ("token", "revoke", "events"))
@@ -190,14 +191,14 @@ class Replica(replicas.Replica):
     def json(self, line: str) -> Any:
         return json.loads(self.call(f"{line} -o json").stdout)
 
-    def add_grant(self, name: str, token: str = "", wait: str = "--wait") -> None:
-        """Registers a provider with a single-use refresh token."""
+    def add_grant(self, name: str, token: str = "", wait: str = "--wait", replay: str = "strict") -> None:
+        """Registers a provider with a refresh token, which is single-use by default."""
         self.call(f"provider create {name} --type generic-oauth2")
         self.call(
             f"provider refresh configure {name} --credential-key {name.upper()}_TOKEN"
             f" --strategy oauth2-refresh-token --token-url {IDP}/token --revoke-url {IDP}/revoke"
             f" --material client_id={name} --secret-material refresh_token={token or name + '-0'}"
-            f" --replay-policy strict {wait}"
+            f" --replay-policy {replay} {wait}"
         )
 
     def refresh(self, provider: str) -> Any:

@@ -84,6 +84,12 @@ class GoldenCase(unittest.TestCase):
             self.assertIn("https://id.example.com", replica.call("cluster identity get -o json").stdout)
             replica.call("provider rotate keyless --wait")
             replica.call("client get agents")
+        # Releases before 0.1.4 have no model gateways, and no allowed hosts.
+        if any(provider["name"] == "corp" for provider in self.expected["providers"]):
+            route = replica.call("inference get corp.local -o json").stdout
+            self.assertIn("https://gateway.example.com/v1", route)
+            self.assertIn("sales", route)
+            self.assertIn("fenced.example.com", replica.call("sandbox get fenced -o json").stdout)
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]

@@ -91,6 +91,17 @@ def fill(replica: Replica, deletes: bool) -> None:
             "provider refresh configure keyless --credential-key KEYLESS_TOKEN --strategy oauth2-client-credentials"
             f" --token-url {IDP}/token --material client_id=keyless --material identity=cluster --wait"
         )
+    if replica.has_model_gateways:
+        replica.call("provider create corp --type openai --credential OPENAI_API_KEY=corp-key")
+        replica.call(
+            "inference set corp.local --provider corp --model chat --url https://gateway.example.com/v1"
+            " --header X-Team:sales"
+        )
+        replica.call("sandbox create fenced --provider corp --allow-host fenced.example.com")
+        # The issuer refuses a valid, reusable token for as long as this release runs.
+        replica.issuer.refused.add("blocked")
+        replica.add_grant("blocked", wait="", replay="reusable")
+        eventually("the block", lambda: replica.refresh("blocked")["verdict"] == "needs-reauthorization")
     if deletes:
         replica.add_grant("revoked")
         replica.call("provider delete revoked --revoke --wait")

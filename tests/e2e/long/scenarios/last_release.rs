@@ -15,7 +15,7 @@ const BOUND: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn replicas_of_the_last_release_are_replaced_without_a_failed_read_or_a_lost_grant() {
-    upgrade_from("e2161e4").await;
+    upgrade_from("f7eee6a").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
