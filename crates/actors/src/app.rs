@@ -67,6 +67,9 @@ impl AppState {
         if self.is_draining() {
             facts.owned = None;
         }
+        if let Some(resumed_at) = self.view.resumed_alone_at() {
+            facts.wait_after_resume(resumed_at);
+        }
         facts
     }
 

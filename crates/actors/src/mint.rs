@@ -87,13 +87,19 @@ pub(crate) fn with_due_mint<T>(
     }))
 }
 
-/// Whether a person has just asked for the next mint: by a login, new material or a rotation.
+/// Whether a person has just asked for the next mint, by a login, new material or a rotation, or a reader is waiting for the
+/// network to return.
 pub(crate) fn is_attended(credential: &Credential) -> bool {
     credential.next_mint().is_some_and(|(refresh, _, reason)| {
         let is_trial = credential
             .trial()
             .is_some_and(|trial| trial.refresh.epoch == refresh.epoch);
-        is_trial || reason == Reason::Rotate || (refresh.is_logging_in() && refresh.failures == 0)
+        let is_new_login = refresh.is_logging_in() && refresh.failures == 0;
+
+        is_trial
+            || is_new_login
+            || reason == Reason::Rotate
+            || refresh.is_awaited_while_unreachable()
     })
 }
 

@@ -123,6 +123,12 @@ pub trait StateView: Send + Sync + 'static {
         None
     }
 
+    /// The cluster time at which this replica, as the only voter, last came back from a restart or a pause. Its machine may
+    /// have been restored from a snapshot then, and no other voter can confirm that it was not. `None` with several voters.
+    fn resumed_alone_at(&self) -> Option<UnixMs> {
+        None
+    }
+
     /// Real time: what the wall clocks of a majority of the replicas show. Unlike the cluster clock, it
     /// can be set back.
     fn wall(&self) -> UnixMs {

@@ -5,9 +5,9 @@
 //! boot-time clock, which includes suspended time. The stamps follow the wall clocks of a majority
 //! ([`majority`]), not the leader's.
 //!
-//! The clock measures lifetimes, so it never runs back, even if wrong wall clocks have set it ahead. Then it
-//! continues at its usual speed, and the leader records how far it is ahead ([`ClockCorrection`]). Displayed
-//! and entered dates are corrected by this difference.
+//! The clock measures lifetimes, so the stamps never run back, even if wrong wall clocks have set them ahead. The clock
+//! then continues at its usual speed, and the leader records how far it is ahead ([`ClockCorrection`]). Displayed and
+//! entered dates are corrected by this difference.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const TOLERANCE: Duration = Duration::from_secs(1);
 /// are set back by mistake are often corrected by then.
 pub const CORRECTION_DELAY: Duration = Duration::from_secs(60);
 
-/// The cluster clock as computed by one process. It never runs backwards.
+/// The cluster clock as computed by one process. It goes back only to [follow the leader](Self::fall_back).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterClock {
     stamp: UnixMs,
@@ -64,6 +64,28 @@ impl ClusterClock {
         self.is_current = true;
         self.lead = Some(self.read(mono).since(stamp));
         self.observe(stamp, mono)
+    }
+
+    /// Sets the clock back if it is certainly ahead of the leader's, as it is after a wrong jump of this machine's boot time.
+    /// Returns how far it went back.
+    ///
+    /// A leader that has a quorum made `stamp` at some time after `made_after`, so a delayed message cannot set the clock back
+    /// too far. The clock also never falls behind `newest_entry`, the stamp of the last applied entry.
+    pub fn fall_back(
+        &mut self,
+        stamp: UnixMs,
+        made_after: MonoMs,
+        newest_entry: UnixMs,
+        now: MonoMs,
+    ) -> Duration {
+        let latest_possible = newest_entry.max(stamp + now.since(made_after));
+        let excess = self.read(now).since(latest_possible);
+        if excess <= TOLERANCE {
+            return Duration::ZERO;
+        }
+
+        (self.stamp, self.seen) = (latest_possible, now);
+        excess
     }
 
     /// How far this clock was ahead of the leader's when it last heard from a leader; `None` before that.
@@ -293,6 +315,29 @@ mod tests {
         // An old log entry says nothing about the leader's clock.
         clock.observe(UnixMs(1_000), MonoMs(50));
         assert_eq!(clock.lead(), Some(Duration::ZERO));
+    }
+
+    #[test]
+    fn a_clock_that_a_wrong_boot_time_pushed_ahead_returns_to_the_leaders() {
+        const DAY: u64 = 86_400_000;
+        let mut clock = at(1_000_000, 0);
+
+        // The request was sent before the jump, so a whole day may have passed since the leader responded.
+        let (stamp, entry) = (UnixMs(1_000_100), UnixMs(1_000_000));
+        clock.fall_back(stamp, MonoMs(50), entry, MonoMs(DAY));
+        assert!(clock.read(MonoMs(DAY)) > UnixMs(DAY));
+
+        clock.fall_back(stamp, MonoMs(DAY), entry, MonoMs(DAY + 20));
+        assert_eq!(clock.read(MonoMs(DAY + 20)), UnixMs(1_000_120));
+    }
+
+    #[test]
+    fn it_never_falls_behind_an_applied_entry() {
+        let mut clock = at(9_000_000, 0);
+
+        clock.fall_back(UnixMs(1_000), MonoMs(0), UnixMs(9_000_000), MonoMs(10));
+
+        assert!(clock.read(MonoMs(10)) >= UnixMs(9_000_000));
     }
 
     #[test]

@@ -1,18 +1,18 @@
 //! Tasks of the Raft leader: it expires tickets and assigns shards to live replicas.
 //!
-//! Both use only the leader's own monotonic clock and its observations since it became leader, so
-//! clocks of different machines need not agree. The leader proposes these commands itself; they are
-//! never forwarded.
+//! Both use the leader's own monotonic clock, so the clocks of different machines need not agree. The leader proposes these
+//! commands itself; they are never forwarded.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use evermint_core::command::{AssignShards, Command, ExpireTicket};
-use evermint_core::id::{CredentialId, ReplicaId, SessionId, ShardId, TicketId};
+use evermint_core::command::{AssignShards, Command};
+use evermint_core::id::{ReplicaId, SessionId, ShardId};
 use evermint_core::placement::rendezvous;
 use evermint_core::state::State;
-use evermint_core::tickets::CurrentTickets;
-use evermint_core::time::MonoMs;
+use evermint_core::time::{MonoMs, UnixMs};
+
+use crate::ticket_timers::TicketTimers;
 
 /// Maximum number of shards that one command moves.
 pub const MOVES_MAX: usize = 256;
@@ -23,34 +23,26 @@ pub const EXPIRIES_MAX: usize = 256;
 /// Time after which a proposal without effect is repeated.
 pub const PROPOSAL_RETRY: Duration = Duration::from_secs(1);
 
-/// The leader's tasks on one replica; idle while another replica leads.
+/// The leader's tasks on one replica. While another replica leads, it only keeps the timers of tickets.
 #[derive(Clone, Debug)]
 pub struct Leader {
     lost_after: Duration,
+    timers: TicketTimers,
     leadership: Option<Leadership>,
 }
 
 /// Observations since this replica became leader.
 #[derive(Clone, Debug, Default)]
 struct Leadership {
-    /// The current tickets in the newest applied state.
-    known: CurrentTickets,
-    tickets: BTreeMap<CredentialId, OpenTicket>,
-    /// The same tickets, ordered by the time at which their expiry is proposed.
-    expiries: BTreeSet<(MonoMs, CredentialId)>,
     replicas: BTreeMap<ReplicaId, MemberState>,
     /// The newest placement version that was applied.
     placement: u64,
     /// The placement version on which the newest assignment was based, and the time of its proposal.
     assigned: Option<(u64, MonoMs)>,
+    /// When the placement is checked next.
     wake: Option<MonoMs>,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct OpenTicket {
-    ticket: TicketId,
-    /// When the next proposal of its expiry is due.
-    expires_at: MonoMs,
+    /// Whether a heartbeat has shown a new session since the last search for orphaned tickets.
+    has_new_session: bool,
 }
 
 /// The state of a replica according to its heartbeats.
@@ -93,11 +85,12 @@ impl Leader {
     pub fn new(lost_after: Duration) -> Self {
         Self {
             lost_after,
+            timers: TicketTimers::default(),
             leadership: None,
         }
     }
 
-    /// This replica became the leader. All timers start now.
+    /// This replica became the leader. It has seen no heartbeats yet.
     pub fn became_leader(&mut self, state: &State, now: MonoMs) {
         self.leadership = Some(Leadership::default());
         self.applied(state, now);
@@ -122,9 +115,17 @@ impl Leader {
             return;
         };
         let known = leadership.replicas.get(&replica).copied();
-        if known.is_some_and(|m| m.previous == Some(session)) {
+
+        // A heartbeat of the previous session is a delayed one, unless the newer session has fallen silent. The newer one
+        // may have been a copy of the replica that ran while the original was paused.
+        let is_delayed = known.is_some_and(|member| {
+            member.previous == Some(session) && now.since(member.heartbeat) < self.lost_after
+        });
+        if is_delayed {
             return;
         }
+
+        leadership.has_new_session |= known.is_none_or(|member| member.session != Some(session));
         let previous = match known {
             Some(m) if m.session == Some(session) => m.previous,
             Some(m) => m.session,
@@ -147,40 +148,80 @@ impl Leader {
         }
     }
 
-    /// Entries were applied. Several calls may be merged into one; that only delays expiries.
+    /// Entries were applied. Call this on followers too. Several calls may be merged into one; that only delays expiries.
     pub fn applied(&mut self, state: &State, now: MonoMs) {
+        self.timers.follow(state, now);
         if let Some(leadership) = &mut self.leadership {
             leadership.applied(state, now);
         }
     }
 
+    /// Shortens the timers of *orphaned* tickets, whose owner has restarted. `cluster_time` is called only if there is
+    /// something to check, and returns `None` while the time is unknown.
+    ///
+    /// A leader that has restarted too has lost its timers, and would wait a whole lifetime again. The process that held an
+    /// orphaned ticket cannot send any more, so the cluster clock is good enough to measure the ticket. In case that clock is
+    /// wrong, the issuer still gets the ticket's margin to finish the old request.
+    pub fn review_orphaned_tickets(
+        &mut self,
+        state: &State,
+        now: MonoMs,
+        cluster_time: impl FnOnce() -> Option<UnixMs>,
+    ) {
+        let Some(leadership) = self.leadership.as_mut().filter(|l| l.has_new_session) else {
+            return;
+        };
+        let Some(cluster_time) = cluster_time() else {
+            return;
+        };
+        leadership.has_new_session = false;
+
+        let settings = state.settings();
+        for credential in state.ticketed() {
+            let Some(ticket) = credential.ticket() else {
+                continue;
+            };
+            let owner = leadership.replicas.get(&ticket.owner);
+            let session = owner.and_then(|owner| owner.session);
+            if session.is_none_or(|session| session == ticket.session) {
+                continue;
+            }
+
+            let ends_at = ticket.granted_at + Duration::from_millis(ticket.ttl_ms);
+            let margin = Duration::from_millis(settings.margin_ms(ticket.ttl_ms));
+            let time_left = ends_at.since(cluster_time).max(margin);
+            self.timers.shorten(&credential.id, now + time_left);
+        }
+    }
+
     /// The commands to propose now. Call it at [`next_wake`](Self::next_wake) at the latest.
     pub fn tick(&mut self, state: &State, now: MonoMs) -> Vec<Command> {
+        self.applied(state, now);
         let Some(leadership) = &mut self.leadership else {
             return Vec::new();
         };
-        leadership.applied(state, now);
-        if leadership.wake.is_none_or(|at| now < at) {
-            return Vec::new();
+
+        let expired = self.timers.take_expired(now).into_iter();
+        let mut commands: Vec<_> = expired.map(Command::ExpireTicket).collect();
+
+        if leadership.wake.is_some_and(|at| at <= now) {
+            let (moves, next_check) = leadership.assign(state, now, self.lost_after);
+            commands.extend(moves);
+            leadership.wake = next_check;
         }
-        let mut commands = leadership.expire(now);
-        let (moves, placement) = leadership.assign(state, now, self.lost_after);
-        commands.extend(moves);
-        let expiry = leadership.expiries.first().map(|(at, _)| *at);
-        leadership.wake = expiry.into_iter().chain(placement).min();
         commands
     }
 
     /// The next time at which [`tick`](Self::tick) may have something to do without another event.
     pub fn next_wake(&self) -> Option<MonoMs> {
-        self.leadership.as_ref()?.wake
+        let placement = self.leadership.as_ref()?.wake;
+        placement.into_iter().chain(self.timers.next_end()).min()
     }
 }
 
 impl Leadership {
-    /// Updates open tickets and known replicas from the state.
+    /// Updates the known replicas from the state.
     fn applied(&mut self, state: &State, now: MonoMs) {
-        self.follow_tickets(state, now);
         let members = self.replicas.len();
         self.replicas
             .retain(|id, _| state.replicas.contains_key(id));
@@ -203,42 +244,6 @@ impl Leadership {
 
     fn wake_at(&mut self, at: MonoMs) {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
-    }
-
-    /// Processes only the tickets that changed since the last call, because there can be very many.
-    fn follow_tickets(&mut self, state: &State, now: MonoMs) {
-        let known = std::mem::replace(&mut self.known, state.current_tickets().clone());
-        for id in state.current_tickets().changed_since(&known) {
-            if let Some(ended) = self.tickets.remove(id) {
-                self.expiries.remove(&(ended.expires_at, id.clone()));
-            }
-            let credential = state.credentials.get(id);
-            if let Some(ticket) = credential.and_then(|c| c.ticket()) {
-                let expires_at = now + Duration::from_millis(ticket.ttl_ms);
-                let ticket = ticket.id;
-                self.tickets
-                    .insert(id.clone(), OpenTicket { ticket, expires_at });
-                self.expiries.insert((expires_at, id.clone()));
-                self.wake_at(expires_at);
-            }
-        }
-    }
-
-    /// Expires tickets whose time is over.
-    fn expire(&mut self, now: MonoMs) -> Vec<Command> {
-        let mut commands = Vec::new();
-        while commands.len() < EXPIRIES_MAX
-            && self.expiries.first().is_some_and(|(at, _)| *at <= now)
-            && let Some((_, credential)) = self.expiries.pop_first()
-            && let Some(open) = self.tickets.get_mut(&credential)
-        {
-            // The proposal may have no effect.
-            open.expires_at = now + PROPOSAL_RETRY;
-            self.expiries.insert((open.expires_at, credential.clone()));
-            let ticket = open.ticket;
-            commands.push(Command::ExpireTicket(ExpireTicket { credential, ticket }));
-        }
-        commands
     }
 
     /// Moves shards to their calculated owners. Returns the time of the next check.

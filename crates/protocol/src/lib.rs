@@ -30,4 +30,5 @@ pub mod progress;
 pub mod reader;
 pub mod recovery;
 pub mod revoker;
+mod ticket_timers;
 pub mod voters;

@@ -349,9 +349,10 @@ impl Local {
         if let Some(lease) = lease.filter(|lease| lease.session == self.short_session())
             && let Some(confirmed) = lease.confirmed
         {
-            let pushed = self.clock.synchronize(UnixMs(lease.clock_ms));
-            self.views.clock_pushed(pushed);
-            self.take_confirmation(confirmed, MonoMs(lease.boot_ms));
+            let made_after = MonoMs(lease.boot_ms);
+            let moved = self.clock.follow_leader(UnixMs(lease.clock_ms), made_after);
+            self.views.clock_pushed(moved);
+            self.take_confirmation(confirmed, made_after);
         }
     }
 

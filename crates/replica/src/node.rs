@@ -28,7 +28,7 @@ use crate::error::Error;
 use crate::local::{Local, raise};
 use crate::membership::survey::{START_TIMEOUT, Survey};
 use crate::membership::{
-    certificates, drain, join, members, progress, refused_audit, rejoin, upgrade,
+    callers, certificates, drain, join, members, progress, refused_audit, rejoin, upgrade,
 };
 use crate::metrics::Metrics;
 use crate::mutex::lock;
@@ -36,7 +36,7 @@ use crate::network::leases::LeaseBook;
 use crate::network::peer_status::{BackupStatus, PeerStatus};
 use crate::network::peers::PeerClients;
 use crate::network::raft::Network;
-use crate::network::security::Security;
+use crate::network::security::{ClusterDate, Security};
 use crate::network::server::ServerState;
 use crate::network::transport::Listener;
 use crate::network::{heartbeat, search, server, settle};
@@ -96,7 +96,11 @@ impl Node {
         config.validate()?;
         let clock = SharedClock::new(config.clock.clone());
         let disk = DataDir::open(&config.data_dir, config.cache_bytes, clock.clone()).await?;
-        let security = Security::new(&config, &disk.identity)?;
+        if disk.log.reader.last().is_some() {
+            clock.note_restart();
+        }
+        let cluster_date = ClusterDate::new(clock.clone(), disk.machine.views.clone());
+        let security = Security::new(&config, &disk.identity, cluster_date)?;
         let (incoming, listen) = Listener::bind(config.listen)?;
         let peer_address = config
             .peer_address
@@ -259,6 +263,11 @@ impl Node {
     fn spawn(&self, part: impl Future<Output = ()> + Send + 'static) {
         let stop = self.0.stop.clone();
         self.0.tasks.spawn(stop.run_until_cancelled_owned(part));
+    }
+
+    /// The id of its cluster. A restored or recovered cluster has a new one.
+    pub fn cluster_id(&self) -> u128 {
+        self.0.local.me.cluster.0
     }
 
     /// The address on which it listens for other replicas.
@@ -536,6 +545,10 @@ impl StateView for Node {
 
     fn max_clock_lead(&self) -> Option<Duration> {
         self.0.local.clock.lead()
+    }
+
+    fn resumed_alone_at(&self) -> Option<UnixMs> {
+        callers::resumed_alone_at(&self.0.local)
     }
 
     fn contact_duration(&self) -> Duration {

@@ -34,6 +34,12 @@ pub enum Defect {
     HeartbeatsAreHealth,
     /// A replica applies a log entry differently from the others.
     MisappliesEntry,
+    /// The only voter spends single-use tokens immediately after a restart, and ignores replicas that it does not know.
+    IgnoresCallers,
+    /// A new leader gives each open ticket its whole lifetime again.
+    RestartsTicketTimers,
+    /// The leader does not record jumps of the cluster clock.
+    TrustsClockJumps,
 }
 
 #[cfg(feature = "simulation")]

@@ -6,6 +6,7 @@ use evermint_files::ListedServers;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
@@ -26,6 +27,8 @@ pub enum ClientAuth {
     Optional(Arc<RootCertStore>),
     /// A client certificate signed by one of these CAs is required.
     Required(Arc<RootCertStore>),
+    /// This verifier decides.
+    Custom(Arc<dyn ClientCertVerifier>),
 }
 
 /// The crypto provider that all crates use.
@@ -47,6 +50,7 @@ pub fn server_config(
         ClientAuth::None => Ok(WebPkiClientVerifier::no_client_auth()),
         ClientAuth::Optional(roots) => verifier(roots).allow_unauthenticated().build(),
         ClientAuth::Required(roots) => verifier(roots).build(),
+        ClientAuth::Custom(verifier) => Ok(verifier),
     };
     let verifier = verifier.map_err(unusable)?;
     let mut config = ServerConfig::builder_with_provider(provider())

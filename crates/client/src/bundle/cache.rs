@@ -24,6 +24,9 @@ pub(crate) struct ReceivedUpdate {
 /// suspended time.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(60);
 
+/// Replicas that are in contact with the leader agree on the cluster time to within this.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
 /// When an update arrived, on this machine's clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Arrival {
@@ -71,8 +74,28 @@ pub(crate) struct CachedBundle {
     pub(crate) content: Arc<BundleContent>,
     pub(crate) generation: Position,
     pub(crate) clock: ServerClock,
+    /// The cluster time in the last update.
+    pub(crate) server_time: UnixMs,
     /// The content was the newest at this time of the cluster clock.
     pub(crate) fresh_as_of: UnixMs,
+}
+
+impl CachedBundle {
+    /// Whether `update` proves that the estimate of the cluster clock is ahead. That happens if an earlier update came from a
+    /// replica with a wrong clock, or if this machine's boot time has jumped.
+    fn is_ahead_of(&self, update: &ReceivedUpdate, arrival: Arrival) -> bool {
+        // Only a replica in contact with the leader knows the time better.
+        if update.staleness > CLOCK_TOLERANCE {
+            return false;
+        }
+
+        let earliest_plausible = match arrival {
+            Arrival::Answer { sent, .. } => self.clock.earliest_at(sent),
+            // A message may have been delayed, but it cannot have overtaken the one before it.
+            Arrival::Message { .. } => self.server_time,
+        };
+        update.server_time + CLOCK_TOLERANCE < earliest_plausible
+    }
 }
 
 impl NewestBundle {
@@ -104,6 +127,7 @@ impl NewestBundle {
         let mut newest_generation = self.newest_generation;
         newest_generation.accept(update.generation)?;
         let before = self.held.as_ref();
+        let is_contradicted = before.is_some_and(|held| held.is_ahead_of(&update, arrival));
         // A bundle with the revision that is cached has the same content.
         let new = update
             .content
@@ -113,12 +137,14 @@ impl NewestBundle {
             (None, Some(held)) => (Arc::clone(&held.content), CacheChange::Confirmed),
             (None, None) => return Err(RejectedUpdate::NoBundle),
         };
+        // After a contradiction, all times start again from this update.
+        let before = if is_contradicted { None } else { before };
         let clock_before = before.map(|h| h.clock);
         let clock = match (arrival, clock_before) {
             (Arrival::Message { received }, Some(clock)) => {
                 clock.observe(received, update.server_time)
             }
-            // Cannot happen: a stream begins with a response. The receipt time is a safe bound.
+            // The estimate is too low by the message's travel time, until the next response.
             (Arrival::Message { received }, None) => {
                 ServerClock::from_response(None, received, received, update.server_time)
             }
@@ -131,6 +157,7 @@ impl NewestBundle {
             content,
             generation: update.generation,
             clock,
+            server_time: update.server_time,
             fresh_as_of: before.map_or(fresh_as_of, |h| h.fresh_as_of.max(fresh_as_of)),
         });
         self.newest_generation = newest_generation;
@@ -315,6 +342,34 @@ mod tests {
             };
             cache.update(update, at(0)).unwrap();
             assert_eq!(cache.held().unwrap().fresh_as_of, UnixMs(fresh_as_of));
+        }
+    }
+
+    #[test]
+    fn a_time_from_a_replica_that_was_ahead_is_replaced_only_by_one_in_contact_with_the_leader() {
+        const DAY: u64 = 86_400_000;
+        let message = Arrival::Message {
+            received: MonoMs(0),
+        };
+
+        for (arrival, staleness_s, is_replaced) in
+            [(at(0), 0, true), (message, 0, true), (at(0), 60, false)]
+        {
+            let mut cache = NewestBundle::default();
+            let ahead = ReceivedUpdate {
+                server_time: UnixMs(START + DAY),
+                ..bundle(7, "a")
+            };
+            cache.update(ahead, at(0)).unwrap();
+
+            let correct = ReceivedUpdate {
+                staleness: Duration::from_secs(staleness_s),
+                ..bundle(7, "a")
+            };
+            cache.update(correct, arrival).unwrap();
+
+            let estimate = cache.held().unwrap().clock.at(MonoMs(0));
+            assert_eq!(estimate < UnixMs(START + DAY), is_replaced, "{arrival:?}");
         }
     }
 

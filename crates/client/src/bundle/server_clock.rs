@@ -10,8 +10,7 @@ use evermint_core::time::{MonoMs, UnixMs};
 /// An estimate of the cluster clock, as offsets from this machine's clock in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ServerClock {
-    /// Lower bound. Never decreases, as the cluster clock never runs backwards: a replica whose clock
-    /// is behind cannot make an expired value valid again.
+    /// Lower bound. It does not decrease, so a replica whose clock is behind cannot make an expired value valid again.
     floor: i64,
     /// Upper bound.
     latest: i64,
@@ -46,6 +45,12 @@ impl ServerClock {
             floor,
             latest: self.latest.max(floor),
         }
+    }
+
+    /// The earliest time that the cluster clock can show at `now`.
+    pub(crate) fn earliest_at(self, now: MonoMs) -> UnixMs {
+        let earliest = signed(now.0).saturating_add(self.floor);
+        UnixMs(earliest.max(0).unsigned_abs())
     }
 
     /// The latest time that the cluster clock can show at `now`.

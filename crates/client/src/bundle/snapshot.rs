@@ -107,6 +107,7 @@ impl Snapshot {
             content: Arc::new(content),
             generation: Position::default(),
             clock: ServerClock::from_response(None, clock.boot(), clock.boot(), UnixMs(0)),
+            server_time: UnixMs(0),
             fresh_as_of: UnixMs(0),
         };
         Self::new(Some(held), placeholders, clock, Duration::MAX)

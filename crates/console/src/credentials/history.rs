@@ -233,6 +233,7 @@ mod tests {
                 labels: Default::default(),
             },
             created_at: UnixMs(0),
+            expiry_changed_at: UnixMs(0),
             assertions: Default::default(),
             set: String::new(),
         };

@@ -130,7 +130,9 @@ impl Tx<'_> {
             Trail::Security => settings.audit_retention,
             Trail::Routine => settings.audit_routine_retention,
         };
-        let age = Duration::from_millis(settings.audit_max_age_ms);
+        // After a jump of the clock, records may be younger than their dates suggest.
+        let uncertainty = self.state.meta.clock_changes.date_uncertainty();
+        let age = Duration::from_millis(settings.audit_max_age_ms) + uncertainty;
         for _ in 0..DROPS_MAX {
             let count = self.state.audit_numbers(trail).len();
             let Some(oldest) = self.oldest_record(trail).cloned() else {

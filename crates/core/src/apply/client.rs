@@ -16,6 +16,8 @@ use crate::command::{
 };
 use crate::id::Workspace;
 use crate::record::Key;
+use crate::time::UnixMs;
+use crate::version::Feature;
 
 impl Tx<'_> {
     pub(super) fn create_client(&mut self, command: &CreateClient) -> Outcome {
@@ -41,6 +43,7 @@ impl Tx<'_> {
             name: name.clone(),
             config,
             created_at: self.stamp.at,
+            expiry_changed_at: UnixMs(0),
             assertions: UsedAssertions::default(),
             set: String::new(),
         });
@@ -132,6 +135,10 @@ impl Tx<'_> {
         if client == before {
             return changed(false);
         }
+        let has_new_expiry = client.config.expires_at != before.config.expires_at;
+        if has_new_expiry && self.state.has(Feature::ClockChanges) {
+            client.expiry_changed_at = self.stamp.at;
+        }
         self.audit_change(
             "update-client",
             format_args!("{}/{}", client.workspace, client.name),
@@ -200,7 +207,7 @@ impl Tx<'_> {
         changed(is_new)
     }
 
-    fn put_client(&mut self, client: OAuthClient) {
+    pub(super) fn put_client(&mut self, client: OAuthClient) {
         self.touched.insert(Key::Client(client.id));
         self.state.clients.insert(client.id, Arc::new(client));
     }

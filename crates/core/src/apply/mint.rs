@@ -260,6 +260,9 @@ impl Tx<'_> {
     fn record_success(&self, refresh: &mut Refresh, ticket: &Ticket, mint: &SealedMint) {
         refresh.failures = 0;
         refresh.lost = None;
+        refresh.backoff = None;
+        // A connection stays wanted if a rotation was requested during this mint.
+        refresh.is_wanted &= refresh.connector().is_some();
         refresh.last_mint_at = Some(self.stamp.at);
 
         if !refresh.stays_refused(ticket.reason) {
@@ -343,8 +346,13 @@ impl Tx<'_> {
             refresh.due_reason = Reason::Retry;
         }
 
-        refresh.health = self.diagnose(credential, refresh, failure);
-        refresh.health.kind = self.storable(failure.kind);
+        let mut health = self.diagnose(credential, refresh, failure);
+        health.kind = self.storable(failure.kind);
+        let former_health = std::mem::replace(&mut refresh.health, health);
+
+        if self.state.has(Feature::RetriedRefusals) {
+            self.start_backoff(credential, refresh, failure, former_health);
+        }
         self.check_shrinking(refresh, Err(failure));
     }
 
@@ -396,8 +404,8 @@ impl Tx<'_> {
         };
 
         forget_loss(&mut refresh, &ticket);
-        let is_stopped = refresh.health.is_final;
-        if matches!(credential.phase, Phase::InDoubt(_)) && !is_stopped {
+        let is_refused = refresh.health.is_final || refresh.refused_since().is_some();
+        if matches!(credential.phase, Phase::InDoubt(_)) && !is_refused {
             refresh.due_at = self.stamp.at;
             let cause = "an earlier mint was abandoned before a request was sent";
             refresh.health = self.health(Verdict::Retrying, cause.to_owned(), String::new());
@@ -510,7 +518,7 @@ impl Tx<'_> {
             health.since = refresh.health.since;
         }
 
-        // Retries stop only when the refusal has persisted and there is no valid token left to serve.
+        // Unless the material is safe to retry, retries stop when the refusal has persisted and no valid token is left.
         let is_confirmed = health.since + refresh::REFUSAL_CONFIRMATION <= self.stamp.at;
         let is_served = served(credential).is_some_and(|s| s.expires_at > self.stamp.at);
         health.is_final = is_confirmed && !is_served;

@@ -157,6 +157,10 @@ impl<'a> Tx<'a> {
             position: self.stamp.position,
             outcome,
         };
+        // This comes after the command, so that a jump is on record before its time is counted.
+        let meta = &mut self.state.meta;
+        meta.clock_changes.forget_confirmed(self.stamp.at);
+
         if !is_idempotent(&proposal.command) {
             self.remember(proposal.request, &answer);
         }
@@ -188,6 +192,7 @@ fn is_idempotent(command: &Command) -> bool {
             | Command::SettleIdempotencyKey(_)
             | Command::RaiseFeatureLevel(_)
             | Command::CorrectClock(_)
+            | Command::NoteClockJump(_)
     )
 }
 
@@ -282,6 +287,7 @@ impl Tx<'_> {
             Command::SettleDeliveries(c) => self.settle_deliveries(c),
             Command::AnnounceEnds(c) => self.announce_ends(c),
             Command::CorrectClock(c) => self.correct_clock(c),
+            Command::NoteClockJump(c) => changed(self.note_clock_jump(c.measured)),
             Command::ChooseVoters(c) => self.choose_voters(c),
             Command::ReplaceClusterCa(c) => self.replace_cluster_ca(c),
             Command::AdvanceClusterCa(c) => self.advance_cluster_ca(c),

@@ -213,8 +213,10 @@ impl Tx<'_> {
         };
 
         let (index, now) = (&mut self.state.spent, self.stamp.at);
+        let changes = &self.state.meta.clock_changes;
         for id in index.retired.clone().keys().take(EXPIRIES_MAX) {
-            if id.0 <= now || index.retired.len() >= RETIRED_MAX {
+            let kept_until = id.0 + changes.jumped_since(id.0.minus(RETIRED_FOR));
+            if kept_until <= now || index.retired.len() >= RETIRED_MAX {
                 index.set_retired(id.clone(), None);
                 self.touched.insert(Key::RetiredTokens(id.0, id.1.clone()));
             }

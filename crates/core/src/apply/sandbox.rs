@@ -17,6 +17,7 @@ use crate::provider::{Provider, Sandbox, limit};
 use crate::record::Key;
 use crate::renewal::{self};
 use crate::signing::{self, SIGNING_KEYS_MAX, SigningKey};
+use crate::time::UnixMs;
 use crate::version::Feature;
 
 /// Maximum number of sandboxes that one command ends, to limit its duration.
@@ -25,6 +26,15 @@ const EXPIRIES_MAX: usize = 128;
 impl Tx<'_> {
     pub(super) fn create_sandbox(&mut self, command: &CreateSandbox) -> Outcome {
         let (id, workspace, name) = (command.id, &command.workspace, &command.name);
+        let has_clock_changes = self.state.has(Feature::ClockChanges);
+
+        // An expired sandbox may still wait for its deletion. That must not keep its name from being used again.
+        if has_clock_changes
+            && let Some(namesake) = self.state.sandbox_named(workspace, name)
+            && namesake.is_expired(self.stamp.at)
+        {
+            self.end_sandbox(namesake.id, "expire-sandbox");
+        }
         if self.state.sandbox_named(workspace, name).is_some()
             || self.state.sandboxes.contains_key(&id)
         {
@@ -45,6 +55,11 @@ impl Tx<'_> {
             expires_at: command
                 .ttl_ms
                 .map(|ms| self.stamp.at + Duration::from_millis(ms)),
+            ttl_from: if has_clock_changes && command.ttl_ms.is_some() {
+                self.stamp.at
+            } else {
+                UnixMs(0)
+            },
             version: 1,
             created_at: self.date(),
             touched: self.stamp.position,
@@ -66,8 +81,10 @@ impl Tx<'_> {
     }
 
     pub(super) fn expire_sandboxes(&mut self) -> Outcome {
-        let sandboxes = self.state.sandboxes.values();
-        let expired = sandboxes.filter(|s| s.is_expired(self.stamp.at));
+        let expired = self.state.sandboxes.values().filter(|sandbox| {
+            let deletable_from = self.state.deletable_from(sandbox);
+            deletable_from.is_some_and(|from| from <= self.stamp.at)
+        });
         let expired: Vec<_> = expired.map(|s| s.id).take(EXPIRIES_MAX).collect();
         for id in &expired {
             self.end_sandbox(*id, "expire-sandbox");

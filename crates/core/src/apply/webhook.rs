@@ -147,7 +147,10 @@ impl Tx<'_> {
             self.audit_change("disable-webhook", &name);
         }
         let waiting = self.state.webhooks.waiting(webhook.id);
-        let too_old = waiting.take_while(|(_, e)| e.at + GIVE_UP <= now).count();
+        let changes = &self.state.meta.clock_changes;
+        let too_old = waiting
+            .take_while(|(_, event)| event.at + GIVE_UP + changes.jumped_since(event.at) <= now)
+            .count();
         for _ in 0..too_old {
             self.drop_oldest_event(webhook);
         }

@@ -76,6 +76,7 @@ impl Command {
                 Feature::Webhooks.level()
             }
             Self::ReplaceGrant(_) | Self::AmendRefresh(_) => Feature::GrantTrials.level(),
+            Self::NoteClockJump(_) => Feature::ClockChanges.level(),
             Self::PassCredential(_) => Feature::Failover.level(),
             Self::DrainReplica(_) => Feature::Draining.level(),
             Self::CreateClient(c) => highest(&[

@@ -154,6 +154,7 @@ pub enum Command {
 
     // Time.
     CorrectClock(CorrectClock),
+    NoteClockJump(NoteClockJump),
 
     // Membership.
     ChooseVoters(ChooseVoters),

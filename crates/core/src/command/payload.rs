@@ -575,6 +575,14 @@ pub struct CorrectClock {
     pub ahead_ms: u64,
 }
 
+/// Records that the stamp of this entry has [jumped](crate::clock_changes). The leader puts it before the entry's other
+/// commands.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NoteClockJump {
+    /// The stamp of the previous entry, plus the time that the leader's monotonic clock has measured since.
+    pub measured: UnixMs,
+}
+
 /// An operator chooses the replicas that vote. Without any, the leader chooses them again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChooseVoters {

@@ -49,8 +49,11 @@ pub struct OAuthClient {
     pub name: Name,
     /// The operator's configuration.
     pub config: ClientConfig,
-    /// When it was created.
+    /// When it was created, by the cluster clock.
     pub created_at: UnixMs,
+    /// When an operator last changed its expiry, by the cluster clock. Recorded from feature level 6 on.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub expiry_changed_at: UnixMs,
     /// The tokens of its own with which it has logged in.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub assertions: UsedAssertions,
@@ -244,6 +247,7 @@ mod tests {
                 labels: Default::default(),
             },
             created_at: UnixMs(0),
+            expiry_changed_at: UnixMs(0),
             assertions: UsedAssertions::default(),
             set: String::new(),
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::attachment::{NarrowedGrant, Narrowing};
+use crate::backoff::Backoff;
 use crate::change::Changes;
 use crate::connector::Usage;
 use crate::encoding;
@@ -123,7 +124,7 @@ pub struct Refresh {
     /// Set if it belongs to a connector.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<Box<Usage>>,
-    /// Whether somebody has asked a connection for a token since its last one.
+    /// Whether a reader is waiting for the next mint: that of a connection, or a retry.
     #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
     pub is_wanted: bool,
     /// Whether it is a derived credential without users. It is not minted, and its token waits for the next task.
@@ -138,6 +139,9 @@ pub struct Refresh {
     /// Whether it has been in [trouble](Credential::trouble), and has not worked since.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub awaits_recovery: bool,
+    /// The pause after the last mint, if it failed and a reader may bring its retry forward.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backoff: Option<Box<Backoff>>,
 }
 
 /// The expiry of material, as reported by the issuer.
@@ -472,10 +476,9 @@ pub enum Verdict {
     Throttled,
     /// The outcome of the last mint is unknown.
     InDoubt,
-    /// The issuer rejects the client or the request. Retried for a while, because issuers and firewalls also reject good
-    /// requests now and then.
+    /// The issuer rejects the client or the request. It is retried with a growing [pause](crate::backoff).
     Misconfigured,
-    /// The grant is invalid; a user has to authorize again.
+    /// The issuer refuses the grant, so a user probably has to authorize again. Reusable material is still retried.
     NeedsReauthorization,
     /// The value has expired.
     Expired,
@@ -575,7 +578,7 @@ impl Credential {
         if generation != self.generation {
             return Err(EarlyMintRefusal::Superseded);
         }
-        if refresh.health.is_final {
+        if refresh.health.is_final || refresh.is_grant_refused() {
             return Err(EarlyMintRefusal::Stopped);
         }
         if self.phase != Phase::Idle || refresh.due_at <= now || refresh.failures > 0 {
@@ -601,15 +604,16 @@ impl Credential {
 
     /// The status at `now`.
     pub fn verdict(&self, now: UnixMs) -> Verdict {
-        let health = self.refresh.as_ref().map(|r| &r.health);
         let expired = self.value.as_ref().is_some_and(|v| v.is_expired(now));
-        match health {
-            // The token of a connection expires whenever nobody reads it.
-            Some(health) if health.is_final || self.is_connection() || self.is_spare() => {
-                health.verdict
+        match &self.refresh {
+            // A refusal tells the operator more than the expiry that follows from it.
+            Some(refresh) if refresh.health.is_final || refresh.refused_since().is_some() => {
+                refresh.health.verdict
             }
+            // The token of a connection expires whenever nobody reads it.
+            Some(refresh) if self.is_connection() || self.is_spare() => refresh.health.verdict,
             _ if expired => Verdict::Expired,
-            Some(health) => health.verdict,
+            Some(refresh) => refresh.health.verdict,
             None => Verdict::Fresh,
         }
     }

@@ -232,6 +232,7 @@ fn of_credential(credential: &Credential) -> impl Iterator<Item = (Place, &Seale
             narrowed: _,
             granted: _,
             awaits_recovery: _,
+            backoff: _,
         } = refresh;
         material
     });

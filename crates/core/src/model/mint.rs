@@ -31,7 +31,8 @@ pub struct DueMint<'a> {
     /// Whether this is the first attempt. It does not wait for an issuer that does not answer: its failure tells the
     /// operator why there is no token.
     pub is_first: bool,
-    /// Whether a person has just asked for this mint. It probes a failing issuer without waiting for the backoff.
+    /// Whether a person has just asked for this mint, or a reader waits for the network to return. It probes a failing
+    /// issuer without waiting for the circuit breaker.
     pub is_attended: bool,
 }
 
@@ -277,10 +278,10 @@ pub enum FailureClass {
     Unclear,
     /// A refusal without a standard reason, perhaps by a firewall. Retried slowly.
     UnknownRefusal,
-    /// The grant is invalid: a user has to authorize again.
+    /// The issuer rejects the grant or the key. Retried slowly if the material is [safe to send again](crate::backoff).
     GrantRefused,
-    /// The issuer rejects the client or the request: an operator has to correct the configuration. Retried slowly for
-    /// some minutes, and as long as the old token is valid.
+    /// The issuer rejects the client or the request, so an operator probably has to correct the configuration. Retried
+    /// slowly.
     ConfigRefused,
 }
 

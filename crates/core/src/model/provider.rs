@@ -134,6 +134,9 @@ pub struct Sandbox {
     /// When it ends, by the cluster clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires_at: Option<UnixMs>,
+    /// When its limited lifetime began, by the cluster clock. Recorded from feature level 6 on.
+    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
+    pub ttl_from: UnixMs,
     /// The user whose tokens it gets from connectors; never changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<UserId>,
@@ -151,7 +154,7 @@ impl Sandbox {
         self.attachments.get(&provider).cloned().unwrap_or_default()
     }
 
-    /// Whether its time is over. It is deleted soon afterwards.
+    /// Whether its time appears to be over. It is deleted once that is [certain](crate::state::State::deletable_from).
     pub fn is_expired(&self, now: UnixMs) -> bool {
         self.expires_at.is_some_and(|end| end <= now)
     }

@@ -75,6 +75,11 @@ impl Settings {
         Duration::from_millis(self.ticket_ttl_ms.saturating_sub(self.ticket_margin_ms))
     }
 
+    /// The margin of a ticket that lasts `ttl_ms`. A shortened ticket has a proportionally shorter margin.
+    pub fn margin_ms(&self, ttl_ms: u64) -> u64 {
+        self.ticket_margin_ms * ttl_ms / self.ticket_ttl_ms.max(1)
+    }
+
     /// These settings with some of them changed, by their names.
     ///
     /// # Errors

@@ -15,6 +15,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::audit::{AuditRecord, Link, Trail};
 use crate::client::OAuthClient;
+use crate::clock_changes::ClockChanges;
 use crate::cluster_ca::{ClusterCa, JoinToken, JoinTokenId};
 use crate::cluster_issuer::ClusterIssuer;
 use crate::command::outcome::Answer;
@@ -115,6 +116,9 @@ pub struct Meta {
     /// wall clocks, and never runs back.
     #[serde(default, skip_serializing_if = "encoding::is_default")]
     pub clock_ahead_ms: u64,
+    /// The recent jumps and corrections of the cluster clock.
+    #[serde(default, skip_serializing_if = "encoding::is_default")]
+    pub clock_changes: ClockChanges,
     /// The id of the next replica.
     pub next_replica: u64,
     /// The voters that an operator chose; empty if the leader chooses them.
@@ -164,6 +168,7 @@ impl Default for Meta {
             position: Position(0),
             clock: UnixMs(0),
             clock_ahead_ms: 0,
+            clock_changes: ClockChanges::default(),
             next_replica: 1,
             voters: BTreeSet::new(),
             draining: BTreeMap::new(),
@@ -261,6 +266,11 @@ impl State {
     /// The real time when the cluster clock shows `at`.
     pub fn date(&self, at: UnixMs) -> UnixMs {
         at.minus(self.clock_ahead())
+    }
+
+    /// What the cluster clock shows at the real time `date`.
+    pub fn time_at(&self, date: UnixMs) -> UnixMs {
+        date + self.clock_ahead()
     }
 
     /// A provider or a connector by name.

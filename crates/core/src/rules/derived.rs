@@ -100,6 +100,7 @@ impl Credential {
                 && refresh.config.strategy.has_lasting_grant()
                 && refresh.config.narrowing.is_none()
                 && !refresh.health.is_final
+                && !refresh.is_grant_refused()
                 && refresh.lost.is_none()
                 && !refresh.shrinks()
                 && !refresh.checks_grant()
@@ -157,8 +158,11 @@ pub fn next_borrower(state: &State, parent: &Credential) -> Option<Arc<Credentia
 /// The parent whose trouble keeps a derived credential from being minted.
 pub fn blocking_parent<'a>(state: &'a State, child: &Credential) -> Option<&'a Arc<Credential>> {
     let parent = parent(state, &child.id).filter(|_| child.borrows_tickets())?;
-    let health = &parent.refresh.as_ref()?.health;
-    (health.is_final || health.verdict == Verdict::InDoubt).then_some(parent)
+    let refresh = parent.refresh.as_ref()?;
+    let is_blocked = refresh.health.is_final
+        || refresh.is_grant_refused()
+        || refresh.health.verdict == Verdict::InDoubt;
+    is_blocked.then_some(parent)
 }
 
 /// The credentials that a user of `provider` gets: the derived one alone, or without a narrowing those of the provider.

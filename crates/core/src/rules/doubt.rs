@@ -80,7 +80,7 @@ pub fn ticket_limits(state: &State, credential: &Credential, refresh: &Refresh) 
     };
     TicketLimits {
         ttl_ms,
-        budget_ms: ttl_ms.saturating_sub(settings.ticket_margin_ms * ttl_ms / full),
+        budget_ms: ttl_ms.saturating_sub(settings.margin_ms(ttl_ms)),
     }
 }
 

@@ -57,6 +57,7 @@ fn source(command: &Command) -> AllowedSender<'_> {
         | Command::AnnounceEnds(_)
         | Command::RaiseFeatureLevel(_)
         | Command::CorrectClock(_)
+        | Command::NoteClockJump(_)
         | Command::AdvanceClusterCa(_) => AllowedSender::Leader,
 
         Command::GrantTicket(GrantTicket { owner, .. })

@@ -1,8 +1,10 @@
 //! Pure functions of the state: what is due, who owns it, what a sandbox gets, and what always holds.
 
 pub mod amendment;
+pub mod backoff;
 pub mod bundle;
 pub mod change;
+pub mod clock_changes;
 pub mod derived;
 pub mod doubt;
 pub mod environment;

@@ -23,14 +23,14 @@ pub const URGENT_RETRY_MS: u64 = 5_000;
 pub const LIFETIME_MAX_MS: u64 = 10 * 366 * 86_400_000;
 /// Maximum accepted `Retry-After` in milliseconds.
 pub const RETRY_AFTER_MAX_MS: u64 = 3_600_000;
-/// A client or request has to be refused for this long, without a success, before the refresh stops. Entra refuses new
-/// client secrets for up to two minutes, and good ones now and then.
+/// How long a refused client or request is retried if its material is not [safe to retry](crate::backoff) indefinitely.
+/// Entra refuses new client secrets for up to two minutes, and good ones now and then.
 pub const REFUSAL_CONFIRMATION: Duration = Duration::from_secs(600);
 /// Maximum of [`refusal_floor_ms`], in multiples of the backoff base.
 const REFUSAL_FLOOR_BASES: u64 = 30;
 
 /// A number from 0 to `bound` that depends only on the credential and `salt`.
-fn jitter(credential: &CredentialId, salt: (&str, u64), bound: u64) -> u64 {
+pub(crate) fn jitter(credential: &CredentialId, salt: (&str, u64), bound: u64) -> u64 {
     let mut hasher = Xxh3::new();
     hasher.update(&credential.provider.0.to_be_bytes());
     hasher.update(credential.key.as_str().as_bytes());

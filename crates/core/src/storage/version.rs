@@ -9,7 +9,7 @@
 /// or a stored field.
 ///
 /// The feature `next-version` of this crate pretends to be the next version, for tests of upgrades.
-pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 6 } else { 5 };
+pub const FEATURE_LEVEL: u32 = if cfg!(feature = "next-version") { 7 } else { 6 };
 
 /// From this level on, replicas store audit records and answers in groups.
 pub const GROUPED_RECORDS: u32 = 2;
@@ -22,6 +22,9 @@ pub const LEVEL_4: u32 = 4;
 
 /// The level of release 0.1.4.
 pub const LEVEL_5: u32 = 5;
+
+/// The level of release 0.1.5.
+pub const LEVEL_6: u32 = 6;
 
 /// A command, stored field or rule that replicas of an earlier release do not know.
 ///
@@ -104,6 +107,14 @@ pub enum Feature {
     KeyExports,
     /// Webhooks and their events.
     Webhooks,
+    /// Refused material that is safe to send again is retried, and readers can bring a retry forward.
+    RetriedRefusals,
+    /// The state records jumps of the cluster clock, so that a wrong clock deletes nothing.
+    ClockChanges,
+    /// Audit records name the person behind an OpenID subject.
+    CallerNames,
+    /// A token that new material has replaced is kept, so that it can still be revoked.
+    ReplacedTokens,
 }
 
 impl Feature {
@@ -148,6 +159,10 @@ impl Feature {
             | Self::Lineage
             | Self::AllowedHosts
             | Self::ModelGateways => LEVEL_5,
+            Self::RetriedRefusals
+            | Self::ClockChanges
+            | Self::CallerNames
+            | Self::ReplacedTokens => LEVEL_6,
         }
     }
 }

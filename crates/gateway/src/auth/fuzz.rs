@@ -40,6 +40,7 @@ fn fuzz_a_token_says_what_was_signed_or_nothing() {
     let tokens = [1, 2].map(|id| {
         let sandbox = Sandbox {
             allowed_hosts: Default::default(),
+            ttl_from: UnixMs(0),
             id: SandboxId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("s{id}")).unwrap(),

@@ -38,6 +38,8 @@ pub(crate) struct EncodedBundle {
     pub(crate) next_expiry: Option<UnixMs>,
     /// When its values expire.
     pub(crate) ends: Vec<(v1::CredentialRef, UnixMs)>,
+    /// Whether one of its credentials has no token to serve.
+    pub(crate) lacks_token: bool,
     /// Values that could not be decrypted, and why.
     failures: Vec<(CredentialId, String)>,
 }
@@ -162,6 +164,9 @@ pub(crate) fn build(
         revision,
         next_expiry: inputs.next_expiry(now),
         ends: expiries(&bundle),
+        lacks_token: inputs
+            .credentials()
+            .any(|c| why_not_served(c, now).is_some()),
         failures,
     };
     wipe(bundle, opened);

@@ -31,6 +31,9 @@ const CHANGES_MAX: usize = 1024;
 /// Number of bundles after which the task yields.
 const TURN: usize = 64;
 
+/// Threads that read the clock at slightly different moments must not take that for a clock that was set back.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(1);
+
 /// The bundles of one replica.
 pub(crate) struct BundleCache {
     view: Arc<dyn StateView>,
@@ -56,6 +59,8 @@ struct CacheEntry {
 struct BuiltBundle {
     /// The newest position that was checked.
     checked: Position,
+    /// The cluster time for which the bundle was built.
+    built_at: UnixMs,
     inputs: Inputs,
     fingerprint: Fingerprint,
     /// `None` once the sandbox is deleted.
@@ -63,13 +68,13 @@ struct BuiltBundle {
 }
 
 impl BuiltBundle {
-    /// Whether one of the values has expired.
-    fn ended(&self, now: UnixMs) -> bool {
+    /// Whether a value has expired, or may be valid again because this replica's clock was set back.
+    fn is_outdated(&self, now: UnixMs) -> bool {
         let end = self
             .encoded
             .as_ref()
             .and_then(|encoded| encoded.next_expiry);
-        end.is_some_and(|end| end <= now)
+        end.is_some_and(|end| end <= now) || now + CLOCK_TOLERANCE < self.built_at
     }
 
     fn attributes(&self) -> Attributes {
@@ -250,7 +255,8 @@ impl BundleCache {
         let now = self.view.now();
         let mut built = entry.lock();
         let encoded = Arc::clone(built.encoded.as_ref()?);
-        if built.checked >= state.meta.position && encoded.is_complete() && !built.ended(now) {
+        if built.checked >= state.meta.position && encoded.is_complete() && !built.is_outdated(now)
+        {
             return Some(encoded);
         }
         // Another thread may have checked a newer state meanwhile.
@@ -270,6 +276,7 @@ impl BundleCache {
                 self.update_index(entry, &built);
             }
         }
+        built.built_at = now;
         let fingerprint = Fingerprint::of(&built.inputs, now);
         if fingerprint == built.fingerprint && encoded.is_complete() {
             return Some(encoded);
@@ -308,6 +315,7 @@ impl BundleCache {
         encoded.log_failures();
         let built = BuiltBundle {
             checked: state.meta.position,
+            built_at: now,
             fingerprint: Fingerprint::of(&inputs, now),
             inputs,
             encoded: Some(Arc::clone(&encoded)),

@@ -114,6 +114,7 @@ impl Operations {
                 min_lifetime_ms: new.min_lifetime.map(millis),
                 expires_at: new
                     .expires_at
+                    .map(|date| self.state().time_at(date))
                     .or(new.lifetime.map(|lifetime| self.replica.now() + lifetime)),
                 labels: new.labels,
                 agent: new.agent,
@@ -180,6 +181,11 @@ impl Operations {
             0 => UnixMs(0),
             ms => self.replica.now() + Duration::from_millis(ms),
         };
+        // Zero removes the expiry.
+        let end_at = |date| match date {
+            UnixMs(0) => UnixMs(0),
+            date => self.state().time_at(date),
+        };
         let command = Command::UpdateClient(Box::new(UpdateClient {
             id,
             remove_credentials,
@@ -188,7 +194,10 @@ impl Operations {
             remove_networks: changes.remove_networks,
             add_networks: changes.add_networks,
             min_lifetime_ms: changes.min_lifetime_ms,
-            expires_at: changes.expires_at.or(changes.lifetime_ms.map(end)),
+            expires_at: changes
+                .expires_at
+                .map(end_at)
+                .or(changes.lifetime_ms.map(end)),
         }));
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|changed, state| (state.clients.get(&id).cloned(), changed)))

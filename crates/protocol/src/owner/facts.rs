@@ -16,6 +16,10 @@ use super::flight::Flight;
 /// its journal before another replica retries a mint in doubt. Shorter if the doubt itself waits less.
 pub const RECOVERY_GRACE: Duration = Duration::from_secs(10);
 
+/// How long the only voter waits after a restart or a pause before it spends a single-use refresh token. If its machine was
+/// restored from a snapshot, the replicas that joined since then get this time to call it.
+pub const RESUME_WAIT: Duration = Duration::from_secs(5);
+
 /// A process of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
@@ -58,6 +62,8 @@ pub struct Facts {
     /// The most that this replica's cluster clock can be ahead of the leader's. The caller sets it from
     /// [`ClusterClock::lead`](crate::clock::ClusterClock::lead).
     pub max_clock_lead: Option<Duration>,
+    /// No ticket is requested before this time. See [`wait_after_resume`](Self::wait_after_resume).
+    pub not_before: UnixMs,
     /// The credential from which this one is derived.
     pub parent: Option<Arc<Credential>>,
     /// The derived credential that is first in line for a ticket of this one.
@@ -110,6 +116,20 @@ impl Facts {
             revoked: awaited(state, id).collect(),
             is_admitted: true,
             max_clock_lead: None,
+            not_before: UnixMs(0),
+        }
+    }
+
+    /// Holds a single-use refresh token back for [`RESUME_WAIT`], if it was stored before the only voter resumed.
+    pub fn wait_after_resume(&mut self, resumed_at: UnixMs) {
+        let Some((refresh, ..)) = self.credential.as_ref().and_then(|c| c.next_mint()) else {
+            return;
+        };
+
+        let since = refresh.health.since;
+        let stored_at = refresh.last_mint_at.map_or(since, |at| at.min(since));
+        if refresh.has_single_use_token() && !refresh.is_logging_in() && stored_at <= resumed_at {
+            self.not_before = resumed_at + RESUME_WAIT;
         }
     }
 
@@ -154,6 +174,7 @@ impl Facts {
         }
 
         let (due, _) = self.next_borrower().unwrap_or(credential).due()?;
+        let due = due.max(self.not_before);
         Some(match self.grace {
             Some((window, last_resort)) if now > window.last_start => due.max(last_resort),
             Some(_) | None => due,

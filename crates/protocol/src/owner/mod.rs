@@ -51,7 +51,7 @@ use evermint_core::port::ProposeError;
 use evermint_core::time::{MonoMs, millis};
 
 pub(crate) use self::facts::awaited;
-pub use self::facts::{Facts, Identity, Now, RECOVERY_GRACE};
+pub use self::facts::{Facts, Identity, Now, RECOVERY_GRACE, RESUME_WAIT};
 use self::flight::Flight;
 use crate::deadline::Deadline;
 use crate::journal::{JournalEntry, Progress};

@@ -59,6 +59,26 @@ pub(crate) fn check(
     }
 }
 
+/// The error of an only voter that has led, although it had missed that the `strangers` joined its cluster.
+pub(crate) fn led_without(
+    strangers: &BTreeSet<ReplicaId>,
+    state: &State,
+    committed: Option<LogId>,
+    findings: &Findings,
+) -> Error {
+    let comparison = match strangers.iter().find_map(|id| findings.histories.get(id)) {
+        Some(peer) => compare(&History::of(state), committed, peer),
+        None => "This replica continued from a copy that was made before the others joined, and \
+                 cannot reach them to compare the changes"
+            .to_owned(),
+    };
+
+    Error::Forked {
+        others: replica_list(strangers.iter().copied()),
+        comparison,
+    }
+}
+
 /// Says which copy is newer, and how much each side has that the other lacks.
 fn compare(own: &History, committed: Option<LogId>, peer: &PeerHistory) -> String {
     let Some(fork) = own.fork_from(&peer.history) else {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use evermint_core::command::{Bootstrap, Command, Done, Refusal, RegisterReplica};
 use evermint_core::id::{InstallationId, ReplicaId};
+use evermint_core::state::State;
 use evermint_core::version::FEATURE_LEVEL;
 use evermint_proto::replica::v1 as wire;
 use futures::future::join_all;
@@ -24,6 +25,9 @@ use crate::network::peers::PeerClients;
 use crate::network::security::{Security, sign_join};
 use crate::raft::{Peer, propose};
 use crate::storage::identity::{ClusterId, DiskIdentity, FIRST_REPLICA, Member};
+
+/// How often a running replica checks that the cluster has its current addresses.
+const ADDRESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay between two rounds over all peers.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
@@ -254,7 +258,7 @@ fn interrupted_bootstrap() -> Error {
     Error::Config(problem.to_owned())
 }
 
-/// Sends the current addresses of this replica to the cluster, if they have changed.
+/// Registers the addresses of this process whenever the cluster has other ones for this replica, until it stops.
 pub(crate) async fn announce(
     local: Arc<Local>,
     identity: DiskIdentity,
@@ -262,23 +266,41 @@ pub(crate) async fn announce(
     api_address: String,
 ) {
     let me = local.me.replica;
-    let mut applied = local.views.watch();
-    let known = applied
-        .wait_for(|a| a.state.replicas.contains_key(&me))
-        .await;
-    let Some(known) = known.ok().and_then(|a| a.state.replicas.get(&me).cloned()) else {
-        return;
-    };
-    if known.peer_address == peer_address && known.api_address == api_address {
-        return;
-    }
     let register = Command::RegisterReplica(RegisterReplica {
         installation: identity.installation,
-        peer_address,
-        api_address,
+        peer_address: peer_address.clone(),
+        api_address: api_address.clone(),
     });
+    let is_outdated = |state: &State| {
+        state.replicas.get(&me).is_some_and(|registered| {
+            registered.peer_address != peer_address || registered.api_address != api_address
+        })
+    };
+
+    let mut applied = local.views.watch();
+    let is_member = applied.wait_for(|a| a.state.replicas.contains_key(&me));
+    if is_member.await.is_err() {
+        return;
+    }
+    if is_outdated(&local.views.state()) {
+        register_addresses(&local, &register).await;
+    }
+
+    // A copy of this replica can register its own addresses later. The two must not take turns, so only the process that
+    // the leader gives shards to registers again.
     loop {
-        match propose::propose(&local, register.clone()).await {
+        tokio::time::sleep(ADDRESS_CHECK_INTERVAL).await;
+        let state = local.views.state();
+        let owns_shards = || state.shards.values().any(|s| s.session == local.session);
+        if is_outdated(&state) && owns_shards() {
+            register_addresses(&local, &register).await;
+        }
+    }
+}
+
+async fn register_addresses(local: &Local, register: &Command) {
+    loop {
+        match propose::propose(local, register.clone()).await {
             Ok(answer) => {
                 tracing::info!(outcome = ?answer.outcome, "announced the new address");
                 return;

@@ -1,5 +1,6 @@
 //! How replicas join, vote, upgrade and leave.
 
+pub(crate) mod callers;
 pub(crate) mod certificates;
 pub(crate) mod drain;
 pub(crate) mod fork;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::{Error, replica_list};
 use crate::local::Local;
 use crate::membership::survey::{Findings, Survey};
-use crate::membership::{fork, members};
+use crate::membership::{callers, fork, members};
 use crate::raft::instance::membership;
 use crate::raft::{Vote, propose};
 use crate::storage::trust::DiskTrust;
@@ -91,13 +91,24 @@ async fn watch_histories(local: &Local, configured: &[String]) -> Error {
     loop {
         wait_for_next_survey(local, &findings).await;
         let state = local.views.state();
-        findings = Survey::of(local).run(&state, configured).await;
+        let strangers = callers::strangers(local);
+        let mut addresses = configured.to_vec();
+        addresses.extend(strangers.iter().filter_map(|id| local.address(*id)));
+        findings = Survey::of(local).run(&state, &addresses).await;
 
         let voters = members::voters(&membership(&local.raft));
         if let Err(error) = fork::check(&state, &voters, local.trust.log.committed(), &findings) {
             return error;
         }
+        if !strangers.is_empty() && local.leads() {
+            return fork::led_without(&strangers, &state, local.trust.log.committed(), &findings);
+        }
         ignore_opponents(local, &findings);
+
+        let unanswered = strangers
+            .into_iter()
+            .filter(|id| !findings.histories.contains_key(id));
+        findings.strangers.extend(unanswered.collect::<Vec<_>>());
 
         // Once a replica has caught up with a leader, the rules of Raft are enough.
         if local.staleness().is_some() {
@@ -134,7 +145,10 @@ async fn wait_for_next_survey(local: &Local, last: &Findings) {
         let is_out_of_contact = local
             .staleness()
             .is_none_or(|staleness| staleness > URGENT_SURVEY_INTERVAL);
-        let is_urgent = leads_unchecked || is_out_of_contact || !fork::opponents(last).is_empty();
+        let is_urgent = leads_unchecked
+            || is_out_of_contact
+            || !fork::opponents(last).is_empty()
+            || !callers::strangers(local).is_empty();
         let interval = if is_urgent {
             URGENT_SURVEY_INTERVAL
         } else {

@@ -132,8 +132,14 @@ pub(crate) async fn send_status(local: &Local) -> Result<(), String> {
         }
         return Ok(());
     }
-    let pushed = local.clock.synchronize(UnixMs(leader_status.clock_ms));
-    local.views.clock_pushed(pushed);
+    let leader_time = UnixMs(leader_status.clock_ms);
+    // A leader without a quorum may have missed a jump of the cluster clock, so it must not set this one back.
+    let moved = if leader_status.confirmed.is_some() {
+        local.clock.follow_leader(leader_time, asked)
+    } else {
+        local.clock.synchronize(leader_time)
+    };
+    local.views.clock_pushed(moved);
     raise(&local.erase_up_to, Position(leader_status.erase_up_to));
     local.peer_status.set_reports(leader_status.reports, asked);
     local

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use evermint_core::command::{Answer, Batch, Command, Proposal};
 use evermint_core::encoding::encoded_len;
-use evermint_core::id::ReplicaId;
+use evermint_core::id::{ReplicaId, RequestId};
 use evermint_core::state::State;
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
@@ -15,6 +15,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
+use uuid::Uuid;
 
 use crate::error::replica_list;
 use crate::mutex::lock;
@@ -210,13 +211,24 @@ async fn gather(
         if batch.is_empty() {
             continue;
         }
-        let (proposals, answers) = batch.into_iter().map(|w| (w.proposal, w.answer)).unzip();
+        let (mut proposals, mut answers): (Vec<_>, Answers) =
+            batch.into_iter().map(|w| (w.proposal, w.answer)).unzip();
         let is_open = leads(&raft) && !is_closed.load(Ordering::Relaxed);
         let stamp = if is_open { stamper.stamp() } else { None };
         let Some(at) = stamp else {
             answer_all(answers, &SubmitError::NotLeader);
             continue;
         };
+        // The jump is recorded in the same entry, so that no command is applied at the new time before it.
+        if let Some(command) = stamper.jump_before(at) {
+            let jump = Proposal {
+                request: RequestId(Uuid::new_v4().as_u128()),
+                by: None,
+                command,
+            };
+            proposals.insert(0, jump);
+            answers.insert(0, oneshot::channel().0);
+        }
         let entry = EncodedBatch::new(&Batch { at, proposals }, stamper.feature_level());
         let raft = raft.clone();
         let (responder, written) = ProgressResponder::complete_only();

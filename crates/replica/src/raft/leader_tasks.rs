@@ -1,24 +1,31 @@
 //! Runs the tasks of the leader: passes input to [`Leader`](evermint_protocol::leader::Leader), and writes its decisions into the local log.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use evermint_core::command::{Command, ExpireTicket};
 use evermint_core::state::State;
 use evermint_failpoint::{Bug, Point, planted, reach};
+use evermint_protocol::leader::Leader;
+use evermint_runtime::{Defect, has_defect};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 
 use crate::local::Local;
 
-/// Runs the tasks while this replica leads, until it stops.
+/// How often a follower looks for new tickets. It starts their timers this much later than the leader, at most.
+const FOLLOWER_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Runs the tasks while this replica leads, and keeps the timers of tickets in any role, until the replica stops.
 pub(crate) async fn run(local: Arc<Local>) {
     let mut metrics = local.raft.server_metrics();
     let mut applied = local.views.watch();
     // The term changes if leadership was lost and won again.
     let mut leading: Option<u64> = None;
     loop {
-        let now = local.clock.mono();
+        // The clock is read after the state, so that no timer starts before its ticket was applied.
         let state: Arc<State> = applied.borrow_and_update().state.clone();
+        let now = local.clock.mono();
         let term = {
             let metrics = metrics.borrow_and_update();
             let leads = metrics.state == ServerState::Leader;
@@ -27,6 +34,10 @@ pub(crate) async fn run(local: Arc<Local>) {
         if term != leading {
             tracing::info!(replica = %local.me.replica, ?term, "leadership changed");
             local.leader_tasks.with(|leader| match term {
+                Some(_) if has_defect(Defect::RestartsTicketTimers) => {
+                    *leader = Leader::new(local.timing.lost_after);
+                    leader.became_leader(&state, now);
+                }
                 Some(_) => leader.became_leader(&state, now),
                 None => leader.lost_leadership(),
             });
@@ -34,6 +45,9 @@ pub(crate) async fn run(local: Arc<Local>) {
         }
         let (mut commands, wake) = local.leader_tasks.with(|leader| {
             leader.applied(&state, now);
+            if !has_defect(Defect::RestartsTicketTimers) {
+                leader.review_orphaned_tickets(&state, now, || local.stamper.stamp());
+            }
             (leader.tick(&state, now), leader.next_wake())
         });
         if planted(Bug::NoTicketCheck) && leading.is_some() {
@@ -63,10 +77,16 @@ pub(crate) async fn run(local: Arc<Local>) {
                 None => std::future::pending().await,
             }
         };
+        let next_state = async {
+            if leading.is_none() {
+                tokio::time::sleep(FOLLOWER_INTERVAL).await;
+            }
+            applied.changed().await
+        };
         tokio::select! {
             () = sleep => {}
             () = local.leader_tasks.heartbeats.notified() => {}
-            changed = applied.changed(), if leading.is_some() => if changed.is_err() { return },
+            changed = next_state => if changed.is_err() { return },
             changed = metrics.changed() => if changed.is_err() { return },
         }
     }

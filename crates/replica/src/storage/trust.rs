@@ -29,6 +29,8 @@ pub(crate) struct DiskTrust {
     tickets: Mutex<BTreeSet<TicketId>>,
     /// The replicas whose committed history conflicts with this one. Their messages are ignored.
     forked: Mutex<BTreeSet<ReplicaId>>,
+    /// The replicas that have called although this disk has never heard of them.
+    strangers: Mutex<BTreeSet<ReplicaId>>,
     /// Whether this replica has to compare its history with more peers before it leads.
     awaits_peers: AtomicBool,
     /// Notified when a message suggests that histories conflict.
@@ -55,6 +57,7 @@ impl DiskTrust {
             committed: Mutex::default(),
             tickets: Mutex::new(disk.tickets()?),
             forked: Mutex::default(),
+            strangers: Mutex::default(),
             awaits_peers: AtomicBool::new(false),
             suspicion: Notify::new(),
         })
@@ -106,6 +109,18 @@ impl DiskTrust {
 
     pub(crate) fn set_awaits_peers(&self, awaits: bool) {
         self.awaits_peers.store(awaits, Ordering::Relaxed);
+    }
+
+    /// Records a caller that this disk has never heard of, and asks for a comparison of histories.
+    pub(crate) fn note_stranger(&self, caller: ReplicaId) {
+        if lock(&self.strangers).insert(caller) {
+            self.set_awaits_peers(true);
+            self.suspicion.notify_one();
+        }
+    }
+
+    pub(crate) fn strangers(&self) -> BTreeSet<ReplicaId> {
+        lock(&self.strangers).clone()
     }
 
     pub(crate) fn is_forked(&self, replica: ReplicaId) -> bool {

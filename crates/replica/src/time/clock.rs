@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 pub use evermint_clock::SystemClock;
+use evermint_core::clock_changes::JUMP_MIN;
 use evermint_core::port::Clock;
 use evermint_core::time::{MonoMs, UnixMs};
 use evermint_protocol::clock::ClusterClock;
@@ -15,6 +16,18 @@ use crate::mutex::lock;
 pub(crate) struct SharedClock {
     clock: Arc<dyn Clock>,
     cluster: Arc<Mutex<ClusterClock>>,
+    continuity: Arc<Mutex<Continuity>>,
+}
+
+/// What this process knows about gaps in the cluster's time.
+#[derive(Default)]
+struct Continuity {
+    /// The stamp of the newest applied entry, and the monotonic clock when it was applied.
+    newest_entry: (UnixMs, MonoMs),
+    /// The cluster time after the most recent gap.
+    resumed_at: UnixMs,
+    /// Whether this process has started with stored data, and has not learned the current time yet.
+    is_resuming: bool,
 }
 
 impl SharedClock {
@@ -22,6 +35,7 @@ impl SharedClock {
         Self {
             clock,
             cluster: Arc::default(),
+            continuity: Arc::default(),
         }
     }
 
@@ -44,15 +58,70 @@ impl SharedClock {
 
     /// Advances the cluster clock to the time stamp of a log entry. Returns how far the clock jumped ahead.
     pub(crate) fn observe(&self, stamp: UnixMs) -> Duration {
-        let boot = self.boot();
-        lock(&self.cluster).observe(stamp, boot)
+        let clocks = self.clock.read();
+
+        // The lock is held throughout, so that nobody sees the new time before the gap is on record.
+        let mut continuity = lock(&self.continuity);
+        let push = lock(&self.cluster).observe(stamp, clocks.boot);
+        if push >= JUMP_MIN {
+            continuity.resumed_at = stamp;
+        }
+        if stamp >= continuity.newest_entry.0 {
+            continuity.newest_entry = (stamp, clocks.mono);
+        }
+        push
     }
 
     /// Advances the cluster clock to a time stamp that the leader has just made. Returns how far the clock
     /// jumped ahead.
     pub(crate) fn synchronize(&self, stamp: UnixMs) -> Duration {
         let boot = self.boot();
-        lock(&self.cluster).synchronize(stamp, boot)
+
+        let mut continuity = lock(&self.continuity);
+        let push = lock(&self.cluster).synchronize(stamp, boot);
+        if push >= JUMP_MIN || continuity.is_resuming {
+            continuity.resumed_at = stamp;
+            continuity.is_resuming = false;
+        }
+        push
+    }
+
+    /// Sets the cluster clock forward or back to a stamp that a confirmed leader made after the boot time `made_after`.
+    /// Returns how far the clock moved.
+    pub(crate) fn follow_leader(&self, stamp: UnixMs, made_after: MonoMs) -> Duration {
+        let went_back = {
+            let continuity = lock(&self.continuity);
+            let (newest_entry, _) = continuity.newest_entry;
+            lock(&self.cluster).fall_back(stamp, made_after, newest_entry, self.boot())
+        };
+        if !went_back.is_zero() {
+            tracing::warn!(
+                ahead = ?went_back,
+                "this replica's cluster time was ahead of the leader's, and was set back; check the clocks of this host"
+            );
+        }
+
+        went_back.max(self.synchronize(stamp))
+    }
+
+    /// The stamp of the newest entry, plus the time that the monotonic clock has measured since.
+    pub(crate) fn measured(&self) -> UnixMs {
+        let (stamp, applied_at) = lock(&self.continuity).newest_entry;
+        stamp + self.mono().since(applied_at)
+    }
+
+    /// Records that this process has started with the data of an earlier one.
+    pub(crate) fn note_restart(&self) {
+        lock(&self.continuity).is_resuming = true;
+    }
+
+    /// The cluster time after the last restart or jump. It is the current time until a restarted process knows better.
+    pub(crate) fn resumed_at(&self) -> UnixMs {
+        let continuity = lock(&self.continuity);
+        if continuity.is_resuming {
+            return self.now();
+        }
+        continuity.resumed_at
     }
 
     /// How far the cluster clock was ahead of the leader's at their last contact.

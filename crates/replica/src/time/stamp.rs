@@ -3,9 +3,13 @@
 
 use std::sync::Arc;
 
+use evermint_core::clock_changes::JUMP_MIN;
+use evermint_core::command::{Command, NoteClockJump};
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
+use evermint_core::version::Feature;
 use evermint_protocol::clock::majority;
+use evermint_runtime::{Defect, has_defect};
 
 use crate::network::peer_status::PeerStatus;
 use crate::raft::instance::{Raft, membership};
@@ -34,6 +38,16 @@ impl Stamper {
         let ahead = self.views.state().clock_ahead();
         self.majority_wall()
             .map(|wall| self.clock.stamp(wall, ahead))
+    }
+
+    /// The command that has to open an entry with `stamp`, if no monotonic clock has measured the time up to it.
+    pub(crate) fn jump_before(&self, stamp: UnixMs) -> Option<Command> {
+        let measured = self.clock.measured();
+        let has_jumped = stamp.since(measured) >= JUMP_MIN
+            && self.views.state().has(Feature::ClockChanges)
+            && !has_defect(Defect::TrustsClockJumps);
+
+        has_jumped.then_some(Command::NoteClockJump(NoteClockJump { measured }))
     }
 
     /// The wall clock readings of a majority, as far as this replica knows them.

@@ -60,17 +60,17 @@ pub(super) fn checks(state: &State, now: UnixMs) -> [ClusterCheck; 8] {
         .credentials
         .values()
         .filter(|c| !c.is_connection() && ends_soon(c, now));
-    let date = state.date(now);
     // A client that was made for a few days is meant to end.
     let clients = state.clients.values().filter(|client| {
-        client.is_expired(date + URGENT)
-            && !client.is_expired(date)
+        client.is_expired(now + URGENT)
+            && !client.is_expired(now)
             && !client.is_expired(client.created_at + URGENT * 2)
     });
     let sandboxes = state
         .sandboxes
         .values()
-        .filter(|s| s.expires_at.is_some_and(|end| now.since(end) > LATE));
+        .filter_map(|sandbox| state.deletable_from(sandbox))
+        .filter(|deletable_from| now.since(*deletable_from) > LATE);
     let stale = if state.data_keys.len() > 1 {
         rotation::stale(state).count()
     } else {

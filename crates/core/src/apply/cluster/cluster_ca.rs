@@ -14,6 +14,7 @@ use crate::command::{
     ReplaceClusterCa,
 };
 use crate::record::Key;
+use crate::time::UnixMs;
 
 impl Tx<'_> {
     pub(crate) fn add_cluster_ca(&mut self, command: &AddClusterCa) -> Outcome {
@@ -98,13 +99,14 @@ impl Tx<'_> {
         if tokens.contains_key(&id) {
             return changed(false);
         }
-        let over = tokens.iter().filter(|(_, t)| t.expires_at <= self.stamp.at);
+        let now = self.stamp.at;
+        let valid = tokens.values().filter(|token| now < token.expires_at);
+        check_count("join tokens", valid.count() + 1, JOIN_TOKENS_MAX)?;
+
+        let changes = &self.state.meta.clock_changes;
+        let is_over = |end: UnixMs| end + changes.uncertain_since(end) <= now;
+        let over = tokens.iter().filter(|(_, token)| is_over(token.expires_at));
         let over: Vec<JoinTokenId> = over.map(|(id, _)| *id).collect();
-        check_count(
-            "join tokens",
-            tokens.len() - over.len() + 1,
-            JOIN_TOKENS_MAX,
-        )?;
         for id in over {
             self.state.join_tokens.remove(&id);
             self.touched.insert(Key::JoinToken(id));
@@ -148,7 +150,7 @@ impl Tx<'_> {
         Ok(done)
     }
 
-    fn put_join_token(&mut self, id: JoinTokenId, token: JoinToken) {
+    pub(super) fn put_join_token(&mut self, id: JoinTokenId, token: JoinToken) {
         self.touched.insert(Key::JoinToken(id));
         self.state.join_tokens.insert(id, Arc::new(token));
     }

@@ -1,5 +1,6 @@
 //! Bootstrap, members and the assignment of shards.
 
+mod clock;
 pub(crate) mod cluster_ca;
 mod issuer;
 pub(crate) mod keys;
@@ -10,14 +11,13 @@ use std::time::Duration;
 
 use super::{Tx, changed};
 use crate::command::{
-    AssignShards, Bootstrap, ChangeSettings, ChooseVoters, CorrectClock, Done, DrainReplica, Kind,
-    Outcome, RaiseFeatureLevel, Refusal, RegisterReplica, RemoveReplica,
+    AssignShards, Bootstrap, ChangeSettings, ChooseVoters, Done, DrainReplica, Kind, Outcome,
+    RaiseFeatureLevel, Refusal, RegisterReplica, RemoveReplica,
 };
 use crate::id::{InstallationId, ReplicaId, ShardEpoch};
 use crate::placement::Assignment;
 use crate::record::Key;
 use crate::state::Replica;
-use crate::time::UnixMs;
 use crate::version::{Feature, GROUPED_RECORDS};
 
 impl Tx<'_> {
@@ -103,7 +103,11 @@ impl Tx<'_> {
         let level = command.level;
         let is_higher = level > self.state.meta.feature_level;
         if is_higher {
+            let had_retries = self.state.has(Feature::RetriedRefusals);
             self.state.meta.feature_level = level;
+            if !had_retries && self.state.has(Feature::RetriedRefusals) {
+                self.resume_refused_refreshes();
+            }
             if level >= GROUPED_RECORDS {
                 self.state
                     .meta
@@ -113,37 +117,6 @@ impl Tx<'_> {
             self.audit_change("raise-feature-level", level);
         }
         changed(is_higher)
-    }
-
-    /// The cluster clock and lifetimes do not change. Dates from operators move with the correction.
-    pub(super) fn correct_clock(&mut self, command: &CorrectClock) -> Outcome {
-        let ahead_ms = command.ahead_ms;
-        let before_ms = std::mem::replace(&mut self.state.meta.clock_ahead_ms, ahead_ms);
-        if before_ms == ahead_ms {
-            return changed(false);
-        }
-        let corrected =
-            |at: UnixMs| UnixMs(at.0.saturating_sub(before_ms).saturating_add(ahead_ms));
-        let credentials = self.state.credentials.clone();
-        for credential in credentials.values() {
-            let mut credential = credential.as_ref().clone();
-            let Some(value) = credential.value.as_mut().filter(|v| v.expires_by_date) else {
-                continue;
-            };
-            let Some(end) = value.expires_at else {
-                continue;
-            };
-            value.expires_at = Some(corrected(end));
-            // Pushed values are due when the current one expires.
-            let refresh = credential.refresh.as_mut();
-            if let Some(refresh) = refresh.filter(|r| r.config.strategy.is_pushed()) {
-                refresh.due_at = corrected(refresh.due_at);
-            }
-            credential.touched = self.stamp.position;
-            self.put_credential(credential);
-        }
-        self.audit_change("correct-clock", format_args!("{ahead_ms} ms ahead"));
-        changed(true)
     }
 
     /// The time is limited, so a removal that is interrupted leaves a replica that works.

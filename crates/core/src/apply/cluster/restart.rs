@@ -16,7 +16,6 @@ use crate::identity::Identity;
 use crate::legacy_causes::RESTORED;
 use crate::mint::FailureKind;
 use crate::state::{Replica, State};
-use crate::strategy::ReplayPolicy;
 use crate::time::{Stamp, UnixMs};
 
 /// Number of skipped positions. Sandboxes accept no bundle that is older than one they have seen.
@@ -54,6 +53,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
         position: Position(state.meta.position.0 + SKIPPED),
         at: state.meta.clock.max(now + state.clock_ahead()),
     };
+    let saved_at = state.meta.clock;
     state.meta.position = stamp.position;
     state.meta.clock = stamp.at;
     let mut tx = Tx {
@@ -62,6 +62,7 @@ pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
         by: None,
         touched: BTreeSet::new(),
     };
+    tx.note_clock_jump(saved_at);
     let replica = tx.only_replica(restart);
     // Some of them may have been used since.
     tx.state.join_tokens = OrdMap::new();
@@ -134,10 +135,9 @@ impl Tx<'_> {
             }
         }
         let may_be_spent = credential.refresh.as_mut().filter(|refresh| {
-            refresh.config.strategy.consumes_material()
+            refresh.has_single_use_token()
                 && refresh.config.narrowing.is_none()
                 && refresh.usage.as_deref() != Some(&Usage::Template)
-                && refresh.config.replay != ReplayPolicy::Safe
                 && !refresh.health.is_final
         });
         let stopped = may_be_spent.map(|refresh| {
@@ -152,6 +152,7 @@ impl Tx<'_> {
                 is_final: true,
                 kind: self.storable(FailureKind::Restored),
             };
+            refresh.backoff = None;
             credential.id.clone()
         });
         self.put_credential(credential);

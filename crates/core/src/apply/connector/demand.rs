@@ -1,4 +1,4 @@
-//! When connections are minted: for a reader, and to keep the login alive.
+//! Mints that readers ask for, and the keep-alives of connections that nobody reads.
 
 use std::time::Duration;
 
@@ -13,23 +13,32 @@ use crate::time::{UnixMs, millis};
 use crate::version::Feature;
 
 impl Tx<'_> {
-    /// The gateway has decided that it is time: its clock can be ahead of the stamp.
+    /// Brings the next mint forward for a reader.
     pub(crate) fn mint_on_demand(&mut self, command: &MintOnDemand) -> Outcome {
         let mut credential = self.credential(&command.credential)?;
-        let is_wanted =
-            credential.generation == command.generation && credential.wanted_from().is_some();
+        if credential.generation != command.generation {
+            return changed(false);
+        }
+
         let now = self.stamp.at;
+        let wanted_from = credential.wanted_from();
         // A keep-alive that is due waits behind other mints, until a reader needs it.
-        let is_promoted = self.state.has(Feature::FairQueues)
-            && credential.generation == command.generation
-            && credential.is_keep_alive();
-        let refresh = credential.refresh.as_mut();
-        let Some(refresh) = refresh.filter(|r| is_promoted || (is_wanted && now < r.due_at)) else {
+        let is_promoted = self.state.has(Feature::FairQueues) && credential.is_keep_alive();
+        let Some(refresh) = &mut credential.refresh else {
             return changed(false);
         };
-        refresh.is_wanted |= is_promoted;
-        if is_wanted {
-            refresh.due_at = now;
+        let is_brought_forward = wanted_from.is_some() && now < refresh.due_at;
+        if !is_brought_forward && !is_promoted {
+            return changed(false);
+        }
+
+        refresh.is_wanted |= is_promoted || refresh.failures > 0;
+        match wanted_from {
+            // Several replicas can ask at once. A late request must not shorten the pause after the next failure too.
+            Some(from) if refresh.failures > 0 => refresh.due_at = from.max(now),
+            // The gateway has decided that it is time, and its clock can be ahead of the stamp.
+            Some(_) => refresh.due_at = now,
+            None => {}
         }
         self.put_credential(credential);
         changed(true)

@@ -24,12 +24,15 @@ impl Tx<'_> {
         }
         if logins.len() >= LOGINS_MAX {
             let others = logins.values().filter(|other| {
-                other.workspace == login.workspace && !other.id.has_expired(other.stage, now)
+                other.workspace == login.workspace && !self.state.has_login_expired(other, now)
             });
             check_count("unfinished logins", others.count() + 1, LOGINS_MAX)?;
         }
-        let expired = logins.keys().take(EXPIRIES_MAX);
-        for id in expired.take_while(|id| id.has_expired(LoginStage::Returned, now)) {
+        for id in logins.keys().take(EXPIRIES_MAX) {
+            let deadline = id.deadline(LoginStage::Returned);
+            if now < deadline + self.state.meta.clock_changes.jumped_since(deadline) {
+                break;
+            }
             self.state.logins.remove(id);
             self.touched.insert(Key::Login(*id));
         }
@@ -43,7 +46,8 @@ impl Tx<'_> {
     pub(crate) fn advance_login(&mut self, command: &AdvanceLogin) -> Outcome {
         let AdvanceLogin { id, from, .. } = *command;
         let login = self.state.logins.get(&id).cloned();
-        let login = login.filter(|l| l.stage == from && !id.has_expired(from, self.stamp.at));
+        let login =
+            login.filter(|l| l.stage == from && !self.state.has_login_expired(l, self.stamp.at));
         let login = login.ok_or(Refusal::NotFound(Kind::Login))?;
         let next = match from {
             LoginStage::Created => Some(LoginStage::Opened),

@@ -64,6 +64,8 @@ impl Tx<'_> {
                     remedy => remedy.to_owned(),
                 },
             ),
+            // A lost response is no evidence against an earlier refusal.
+            false if refresh.refused_since().is_some() => refresh.health.clone(),
             false => self.health(Verdict::Retrying, cause.to_owned(), String::new()),
         };
         let id = credential.id.clone();

@@ -1,6 +1,7 @@
 //! Operator commands for refreshes: configure, rotate, delete.
 
 mod amendment;
+mod backoff;
 pub(crate) mod change;
 pub(crate) mod derived;
 pub(crate) mod doubt;
@@ -134,6 +135,7 @@ impl Tx<'_> {
             narrowed: old.and_then(|old| old.narrowed_at(&command.config)),
             granted: None,
             awaits_recovery: false,
+            backoff: None,
         }
     }
 
@@ -250,15 +252,16 @@ impl Tx<'_> {
     }
 }
 
-/// Makes the next mint due, also if the refresh had stopped.
+/// Makes the next mint due, even if the refresh had stopped or was refused.
 pub(super) fn make_due(refresh: &mut Refresh, at: UnixMs) {
     refresh.due_at = at;
     refresh.due_reason = Reason::Rotate;
-    if refresh.health.is_final {
+    if refresh.health.is_final || refresh.is_grant_refused() {
         refresh.health.is_final = false;
         refresh.health.verdict = Verdict::Retrying;
         refresh.health.since = at;
     }
+    refresh.backoff = None;
 }
 
 /// Ends a doubt about the old grant. Its request has ended with its ticket, and the new configuration does not depend

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::{Name, Workspace};
 use crate::profile::connection::WantedValue;
+use crate::state::State;
 use crate::time::UnixMs;
 
 /// How long a login may take after the end of its link.
@@ -35,12 +36,21 @@ pub struct LoginId {
 }
 
 impl LoginId {
-    /// Whether no step can follow `stage` at `now`.
-    pub fn has_expired(self, stage: LoginStage, now: UnixMs) -> bool {
+    /// The time after which no step can follow `stage`, if the clock was never wrong.
+    pub(crate) fn deadline(self, stage: LoginStage) -> UnixMs {
         match stage {
-            LoginStage::Created => self.link_ends_at <= now,
-            LoginStage::Opened | LoginStage::Returned => self.link_ends_at + LOGIN_TIME <= now,
+            LoginStage::Created => self.link_ends_at,
+            LoginStage::Opened | LoginStage::Returned => self.link_ends_at + LOGIN_TIME,
         }
+    }
+}
+
+impl State {
+    /// Whether it is too late at `now` for the next step of a login.
+    pub fn has_login_expired(&self, login: &Login, now: UnixMs) -> bool {
+        // The deadline is part of the link, so a correction of the clock cannot move it.
+        let deadline = login.id.deadline(login.stage);
+        deadline + self.meta.clock_changes.undone_since(deadline) <= now
     }
 }
 

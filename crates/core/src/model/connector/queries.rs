@@ -95,23 +95,38 @@ impl Credential {
 
     /// Whether it is a connection that has no live token because nobody has asked for one.
     pub fn is_idle(&self, now: UnixMs) -> bool {
-        self.value.iter().all(|value| value.is_expired(now)) && self.is_wanted_at(now)
+        let is_healthy = self.refresh.iter().all(|refresh| refresh.failures == 0);
+        is_healthy && self.value.iter().all(|value| value.is_expired(now)) && self.is_wanted_at(now)
     }
 
-    /// From when a reader makes this connection due: when an ordinary credential would be. `None` if a mint runs, has
-    /// failed, or is due before that anyway.
+    /// The time from which a reader brings the next mint forward: that of a connection, or the retry of a failed mint.
+    /// `None` if readers have no influence, or if the mint is due before that anyway.
     pub fn wanted_from(&self) -> Option<UnixMs> {
-        let refresh = self.refresh.as_ref().filter(|r| r.connector().is_some())?;
-        if self.phase != Phase::Idle || refresh.failures > 0 || refresh.health.is_final {
+        let refresh = self.refresh.as_ref()?;
+        if self.phase != Phase::Idle || refresh.health.is_final {
             return None;
         }
-        let from = self.value.as_ref().map_or(UnixMs(0), |value| {
-            let lifetime = value.expires_at.map(|end| end.since(value.issued_at));
-            let lifetime = millis(lifetime.unwrap_or_default());
-            let after = refresh::due_after_ms(&refresh.config, &self.id, self.generation, lifetime);
-            value.issued_at + Duration::from_millis(after).max(DEMAND_GAP)
-        });
+
+        let from = if refresh.failures > 0 {
+            self.retry_wanted_from()?
+        } else if self.is_connection() {
+            self.replacement_wanted_from(refresh)
+        } else {
+            return None;
+        };
         (from < refresh.due_at).then_some(from)
+    }
+
+    /// The time at which the token of a connection would be replaced if it belonged to a provider.
+    fn replacement_wanted_from(&self, refresh: &Refresh) -> UnixMs {
+        let Some(value) = &self.value else {
+            return UnixMs(0);
+        };
+
+        let lifetime = value.expires_at.map(|end| end.since(value.issued_at));
+        let lifetime = millis(lifetime.unwrap_or_default());
+        let after = refresh::due_after_ms(&refresh.config, &self.id, self.generation, lifetime);
+        value.issued_at + Duration::from_millis(after).max(DEMAND_GAP)
     }
 
     /// Whether a read at `now` has to make it due.

@@ -331,6 +331,7 @@ mod tests {
     fn sandbox(id: u128) -> Sandbox {
         Sandbox {
             allowed_hosts: Default::default(),
+            ttl_from: UnixMs(0),
             id: SandboxId(id),
             workspace: Workspace::default_workspace(),
             name: Name::new(format!("s{id}")).unwrap(),

@@ -1,4 +1,4 @@
-//! Mints of connections for their readers.
+//! Mints that readers cause: those of idle connections, and retries of failed mints.
 
 use std::collections::HashSet;
 use std::sync::{Arc, MutexGuard, PoisonError};
@@ -9,7 +9,9 @@ use evermint_core::connector::BATCH_MAX;
 use evermint_core::credential::{Credential, Phase};
 use evermint_core::id::{CredentialId, Position, SandboxId, ShardId};
 use evermint_core::provider::Sandbox;
+use evermint_core::time::UnixMs;
 use evermint_core::version::Feature;
+use evermint_core::{bundle, derived};
 use tokio::time::Instant;
 
 use crate::operations::Operations;
@@ -34,10 +36,16 @@ impl Operations {
         self.demands.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Makes a connection due if a read does that now, without waiting for the log. Returns when a reader who stays has
-    /// to call this again, unless the credential changes before.
+    /// Brings the next mint of a credential forward if a read does that now, without waiting for the log. Returns when a
+    /// reader who stays has to call this again, unless the credential changes before.
     pub(crate) fn demand(self: &Arc<Self>, credential: &Credential) -> Option<Duration> {
-        credential.connector()?;
+        let parent = self.blocking_parent(credential);
+        let credential = parent.as_deref().unwrap_or(credential);
+        let refresh = credential.refresh.as_ref()?;
+        if refresh.connector().is_none() && refresh.backoff.is_none() {
+            return None;
+        }
+
         let now = self.replica.now();
         let keep_alive = credential.due().filter(|_| credential.is_keep_alive());
         let is_queued =
@@ -67,11 +75,18 @@ impl Operations {
         Some(REPEAT)
     }
 
-    /// [`demand`](Self::demand) for all connections of a sandbox.
+    /// The parent that has to mint before the narrowed `credential` can.
+    fn blocking_parent(&self, credential: &Credential) -> Option<Arc<Credential>> {
+        if !credential.is_derived() {
+            return None;
+        }
+        derived::blocking_parent(&self.state(), credential).cloned()
+    }
+
+    /// [`demand`](Self::demand) for all credentials of a sandbox.
     pub(crate) fn demand_all(self: &Arc<Self>, sandbox: SandboxId) -> Option<Duration> {
-        let state = self.state();
-        let connections = state.connections_in(state.sandboxes.get(&sandbox)?);
-        connections.filter_map(|c| self.demand(c)).min()
+        let inputs = bundle::inputs(&self.state(), sandbox)?;
+        inputs.credentials().filter_map(|c| self.demand(c)).min()
     }
 
     /// Lets the connections of a sandbox mint if it is time, and waits for those that have no live token.
@@ -88,7 +103,7 @@ impl Operations {
         futures::future::join_all(lacking.iter().map(|c| self.await_token(c))).await;
     }
 
-    /// Waits until a connection has minted since it was `old`, as long as its first attempt can succeed.
+    /// Waits until a credential has minted since it was `old`, as long as the next attempt is [worth it](is_worth_waiting).
     pub(crate) async fn await_token(self: &Arc<Self>, old: &Credential) {
         let (view, until) = (&self.replica.view, Instant::now() + MINT_WAIT);
         let mut stopped = std::pin::pin!(async {
@@ -98,7 +113,7 @@ impl Operations {
         loop {
             let state = self.state();
             let credential = state.credentials.get(&old.id);
-            let waits = credential.filter(|c| c.generation == old.generation && may_mint(c));
+            let waits = credential.filter(|c| is_worth_waiting(old, c, self.replica.now()));
             let left = until.saturating_duration_since(Instant::now());
             let has_time = !left.is_zero() && view.without_leader() < LEADER_WAIT;
             let Some(credential) = waits.filter(|_| has_time) else {
@@ -141,9 +156,22 @@ impl Operations {
     }
 }
 
-/// Whether the next mint is a first attempt.
-fn may_mint(credential: &Credential) -> bool {
-    let refresh = credential.refresh.as_ref();
-    refresh.is_some_and(|refresh| refresh.failures == 0 && !refresh.health.is_final)
-        && !matches!(credential.phase, Phase::InDoubt(_))
+/// Whether a reader that has found `old` without a token keeps waiting, now that the credential is `current`.
+///
+/// A reader waits for a first attempt, but not for the retries during an outage. It also waits for one retry of refused
+/// material, because an app that is told to send its user to a login will not ask again.
+fn is_worth_waiting(old: &Credential, current: &Credential, now: UnixMs) -> bool {
+    let Some((before, refresh)) = old.refresh.as_ref().zip(current.refresh.as_ref()) else {
+        return false;
+    };
+    let is_blocked = refresh.health.is_final || matches!(current.phase, Phase::InDoubt(_));
+    if is_blocked || current.generation != old.generation {
+        return false;
+    }
+    if refresh.failures == 0 {
+        return true;
+    }
+
+    let is_retry_imminent = refresh.due_at <= now || current.is_wanted_at(now);
+    refresh.refused_since().is_some() && refresh.failures == before.failures && is_retry_imminent
 }

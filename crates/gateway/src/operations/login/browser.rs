@@ -159,7 +159,8 @@ impl Operations {
     async fn stored_login_of(&self, token: &StepToken) -> Result<Arc<Login>, Error> {
         let state = self.replica.read(true).await?;
         let login = state.logins.get(&token.id);
-        let login = login.filter(|login| !login.id.has_expired(login.stage, self.replica.now()));
+        let login =
+            login.filter(|login| !self.state().has_login_expired(login, self.replica.now()));
         login.cloned().ok_or_else(invalid)
     }
 

@@ -37,6 +37,7 @@ impl Operations {
         };
         if !found.as_ref().is_ok_and(is_live) {
             self.replica.catch_up_if_possible().await?;
+            Box::pin(self.retry_failed_mint(call, name)).await;
             found = self.readable_credential(call, name);
         }
         let (mut found, permit) = found?;
@@ -52,6 +53,20 @@ impl Operations {
             found = Box::pin(self.renew_for(call, name, found, &permit, needed)).await?;
         }
         Ok((found, permit))
+    }
+
+    /// Brings the retry forward for a reader that has found no token. Waits for it if the issuer had refused the material.
+    async fn retry_failed_mint(self: &Arc<Self>, call: &Call, name: &TokenName) {
+        let Ok((found, _)) = self.permitted_credential(call, name) else {
+            return;
+        };
+        let credential = &found.credential;
+        self.demand(credential);
+
+        let refresh = credential.refresh.as_ref();
+        if refresh.is_some_and(|refresh| refresh.refused_since().is_some()) {
+            self.await_token(credential).await;
+        }
     }
 
     /// Lets a connection mint if it is time, and waits for that if it has no live token.

@@ -75,6 +75,9 @@ impl Operations {
         self.record_read(&call.caller, &permit, sandbox.id).await?;
         Box::pin(self.await_tokens(&sandbox)).await;
         let bundle = self.bundles.current(sandbox.id).ok_or_else(gone)?;
+        if bundle.lacks_token {
+            self.demand_all(sandbox.id);
+        }
         // Checked after the bundle was read: the replica may have lost contact meanwhile.
         let staleness = self.replica.check_staleness()?;
         call.caller.check(&*self.replica.view)?;
@@ -122,7 +125,7 @@ impl Operations {
     /// Makes the next mint of a refused token due. Returns the credential, and why it is not due if
     /// it is not.
     pub(crate) async fn report_token(
-        &self,
+        self: &Arc<Self>,
         call: &Call,
         sandbox: Option<&SandboxName>,
         report: TokenReport,
@@ -140,6 +143,8 @@ impl Operations {
         let credential = self.replica.find(known).await?;
         let credential =
             credential.ok_or_else(|| error::not_found(Kind::Credential, &report.key))?;
+        self.demand(&credential);
+
         let may = match credential.check_early_mint(
             report.generation,
             Early::Rejected,
@@ -297,10 +302,11 @@ impl BundleWatcher {
             let Some(newest) = self.bundles.current() else {
                 return Err(error::not_found(Kind::Sandbox, self.sandbox));
             };
-            let wanted = self
-                .has_user
-                .then(|| operations.demand_all(self.sandbox))
-                .flatten();
+            let wanted = if self.has_user || newest.lacks_token {
+                operations.demand_all(self.sandbox)
+            } else {
+                None
+            };
             let is_sent = self.has(&newest);
             if !is_sent || self.next_heartbeat <= Instant::now() {
                 self.next_heartbeat = Instant::now() + replica.limits.heartbeat;

@@ -209,10 +209,10 @@ impl Operations {
     fn no_live_token(&self, found: &ReadableCredential) -> Error {
         let (provider, credential, key) = (&found.provider.name, &found.credential, &found.key);
         let now = self.replica.now();
-        let due = credential.due().map(|(due, _)| due.since(now));
+        let due = credential.due().map(|(due, _)| due);
+        let due = credential.wanted_from().or(due).map(|due| due.since(now));
         let retry_after = match credential.phase {
             Phase::Ticketed(_) => Duration::from_secs(1),
-            Phase::Idle if credential.is_wanted_at(now) => Duration::ZERO,
             Phase::Idle | Phase::InDoubt(_) => due.unwrap_or(RETRY_MAX),
         };
         let status = credential.verdict(now).as_str();

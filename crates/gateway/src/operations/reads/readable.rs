@@ -41,6 +41,8 @@ pub(super) struct ReadableCredential {
     pub(super) terms: Attachment,
     /// Whether no replica has an older token that is live.
     pub(super) is_only: bool,
+    /// Set if the user of a connector has no grant that works.
+    required_login: Option<Box<evermint_proto::v1::LoginRequired>>,
 }
 
 impl ReadableCredential {
@@ -60,8 +62,21 @@ impl Operations {
             .is_none_or(|e| e.reason == Reason::LoginRequired)
     }
 
-    /// Finds the credential of a request that the caller may read.
+    /// Finds the credential of a request that the caller may read. A user's connection has to have a grant.
     pub(super) fn readable_credential(
+        &self,
+        call: &Call,
+        name: &TokenName,
+    ) -> Result<(ReadableCredential, Permit), Error> {
+        let (mut found, permit) = self.permitted_credential(call, name)?;
+        match found.required_login.take() {
+            Some(login) => Err(error::login_required(*login)),
+            None => Ok((found, permit)),
+        }
+    }
+
+    /// Like [`readable_credential`](Self::readable_credential), but also returns a connection whose user has to log in.
+    pub(super) fn permitted_credential(
         &self,
         call: &Call,
         name: &TokenName,
@@ -142,10 +157,10 @@ impl Operations {
         {
             (found.provider, found.credential) = (Arc::clone(connection), Arc::clone(credential));
         }
-        match found.credential.missing_grant(self.replica.now()) {
-            None => Ok(found),
-            Some(why) => Err(error::login_required(encode::login(&connector, user, why))),
-        }
+        let missing_grant = found.credential.missing_grant(self.replica.now());
+        found.required_login =
+            missing_grant.map(|why| Box::new(encode::login(&connector, user, why)));
+        Ok(found)
     }
 }
 
@@ -192,6 +207,7 @@ fn candidates(
         credential,
         terms: terms.clone(),
         is_only: false,
+        required_login: None,
     });
     readable.collect()
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_core::client::IdentityRule;
+use evermint_core::clock_changes::ClockChanges;
 use evermint_core::command::{
     AttachProvider, Command, CreateSandbox, DeleteSandbox, DetachProvider, ExpireSandboxes,
 };
@@ -93,15 +94,18 @@ impl Operations {
         Ok(written.map(|_, state| state.sandboxes.get(&id).cloned()))
     }
 
-    /// Deletes sandboxes when their time is over. Never returns.
+    /// Deletes sandboxes when their time is certainly over. Never returns.
     pub(crate) async fn expire_sandboxes(&self) {
-        let (mut seen, mut first_end) = (State::default().sandboxes, None);
+        let mut seen = State::default().sandboxes;
+        let mut seen_changes = ClockChanges::default();
+        let mut first_end = None;
         loop {
             tokio::time::sleep(EXPIRY_CHECK).await;
             let state = self.state();
-            if !seen.ptr_eq(&state.sandboxes) {
+            if !seen.ptr_eq(&state.sandboxes) || seen_changes != state.meta.clock_changes {
                 seen = state.sandboxes.clone();
-                first_end = seen.values().filter_map(|s| s.expires_at).min();
+                seen_changes.clone_from(&state.meta.clock_changes);
+                first_end = seen.values().filter_map(|s| state.deletable_from(s)).min();
             }
             let (me, _) = self.replica.view.identity();
             let delay = match state.shards.get(&ShardId(0)) {

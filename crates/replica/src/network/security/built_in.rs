@@ -14,7 +14,6 @@ use evermint_proto::replica::v1 as wire;
 use evermint_seal::{Context, Keyring};
 use evermint_tls::{ClientAuth, ClientConfigs, client_config, provider, server_config};
 use rcgen::KeyPair;
-use rustls::client::WebPkiServerVerifier;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
@@ -22,6 +21,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::cluster_ca::{CaSigner, CertificateRequest, Issued, generate_ca, request, self_signed};
+use super::cluster_date::{ClusterDate, PeerCertificate};
 use super::join_identity::{JoinCertificate, JoinIdentity};
 use super::joining_client::PinnedCaVerifier;
 use super::names::CertificateNames;
@@ -33,6 +33,9 @@ use crate::storage::identity::{DiskIdentity, Member};
 /// A certificate is renewed after this part of its lifetime: one half.
 const RENEW_AT: u32 = 2;
 
+/// A clock that goes back by less than this does not cause a renewal.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(5);
+
 /// Certificates that the cluster CA signs.
 pub(crate) struct BuiltIn {
     keyring: Arc<Keyring>,
@@ -41,6 +44,7 @@ pub(crate) struct BuiltIn {
     pub(crate) server: watch::Sender<Arc<ServerConfig>>,
     pub(crate) client: watch::Sender<Arc<ClientConfig>>,
     pub(crate) joining_client: ClientConfigs,
+    date: ClusterDate,
     me: OnceLock<Member>,
     join_identity: Mutex<JoinIdentity>,
     current: Mutex<Option<CurrentCertificate>>,
@@ -58,7 +62,7 @@ impl CurrentCertificate {
     /// Whether the certificate has to be renewed. This includes a clock that was set back before its start.
     fn is_due(&self, now: SystemTime) -> bool {
         let lifetime = self.ends.duration_since(self.since).unwrap_or_default();
-        now < self.since || now >= self.since + lifetime / RENEW_AT
+        now + CLOCK_TOLERANCE < self.since || now >= self.since + lifetime / RENEW_AT
     }
 }
 
@@ -67,6 +71,7 @@ impl BuiltIn {
         config: &Config,
         tls: &BuiltInTls,
         identity: &DiskIdentity,
+        date: ClusterDate,
     ) -> Result<Self, Error> {
         let join_identity =
             JoinIdentity::open(&config.data_dir, &config.keyring, identity.installation)?;
@@ -87,6 +92,7 @@ impl BuiltIn {
             server: watch::channel(Arc::new(server)).0,
             client: watch::channel(Arc::new(client)).0,
             joining_client: watch::channel(Arc::new(joining_client)).1,
+            date,
             me: OnceLock::new(),
             join_identity: Mutex::new(join_identity),
             current: Mutex::default(),
@@ -160,7 +166,7 @@ impl BuiltIn {
             return Ok(());
         };
         let trusted_cas: Vec<&[u8]> = ca.trusted().collect();
-        let now = SystemTime::now();
+        let now = self.date.latest();
         let is_good = |current: &CurrentCertificate| {
             let trusted = trusted_cas.iter().map(|certificate| sha256(certificate));
             trusted.eq(current.trusted_cas.iter().copied()) && !current.is_due(now)
@@ -170,7 +176,7 @@ impl BuiltIn {
         }
         let signer = self.signer(state, ca)?;
         let key = KeyPair::generate().map_err(unusable)?;
-        let issued = signer.issue(me.cluster, me.replica, &key, self.lifetime);
+        let issued = signer.issue(me.cluster, me.replica, &key, now + self.lifetime);
         self.install(issued.map_err(unusable)?, &trusted_cas, &key)
     }
 
@@ -184,21 +190,19 @@ impl BuiltIn {
         let signer = trusted_cas
             .first()
             .map(|a| CertificateDer::from(a.to_vec()));
-        let roots = Arc::new(roots);
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
-            .build()
-            .map_err(|e| Error::Config(format!("cannot use the cluster CA: {e}")))?;
         let identity = identity_of(issued.certificate, signer.as_ref(), key)?;
-        // A new replica has no certificate yet when it asks to join.
-        let server = server_config(identity.clone(), ClientAuth::Optional(roots))?;
-        let client = client_config(verifier, Some(identity))?;
+        let roots = Arc::new(roots);
+        let (server, client) = self
+            .date
+            .tls_configs(identity, roots, PeerCertificate::Optional)?;
+
         *lock(&self.current) = Some(CurrentCertificate {
             trusted_cas: trusted_cas.iter().map(|a| sha256(a)).collect(),
-            since: SystemTime::now(),
+            since: self.date.latest(),
             ends: issued.ends,
         });
-        self.server.send_replace(Arc::new(server));
-        self.client.send_replace(Arc::new(client));
+        self.server.send_replace(server);
+        self.client.send_replace(client);
         tracing::debug!("installed a new certificate");
         Ok(())
     }
@@ -249,7 +253,8 @@ impl BuiltIn {
             Status::unavailable("this replica cannot sign certificates; its log says why")
         };
         let signer = self.signer(state, ca).map_err(|e| cannot(&e))?;
-        let issued = signer.issue(me.cluster, replica, checked.request.key(), self.lifetime);
+        let ends = self.date.latest() + self.lifetime;
+        let issued = signer.issue(me.cluster, replica, checked.request.key(), ends);
         let issued = issued.map_err(|e| cannot(&e))?;
         Ok((issued.certificate.to_vec(), ca.certificate.clone()))
     }

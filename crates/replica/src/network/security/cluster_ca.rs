@@ -17,13 +17,14 @@ use crate::storage::identity::ClusterId;
 /// Lifetime of a CA certificate.
 const CA_LIFETIME: Duration = Duration::from_secs(20 * 365 * 24 * 3_600);
 
-/// Certificates are valid from this time before their creation, for replicas whose clocks are behind.
-const BACKDATE: Duration = Duration::from_secs(3_600);
+/// All certificates are valid from this time after 1970. A later start would protect nothing, and would only lock out
+/// replicas whose clocks are behind.
+const VALID_FROM: Duration = Duration::from_secs(86_400);
 
 /// Generates a CA: its certificate, and its private key.
 pub(super) fn generate_ca() -> Result<(Vec<u8>, Secret), rcgen::Error> {
     let key = KeyPair::generate()?;
-    let mut certificate = params(SystemTime::now(), CA_LIFETIME, "evermint authority");
+    let mut certificate = params(SystemTime::now() + CA_LIFETIME, "evermint authority");
     certificate.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     certificate.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     let certificate = certificate.self_signed(&key)?;
@@ -52,11 +53,10 @@ impl CaSigner {
         cluster: ClusterId,
         replica: ReplicaId,
         key: &impl PublicKeyData,
-        lifetime: Duration,
+        ends: SystemTime,
     ) -> Result<Issued, rcgen::Error> {
         let name = names::text(cluster, replica);
-        let now = SystemTime::now();
-        let mut certificate = params(now, lifetime, &format!("evermint replica {replica}"));
+        let mut certificate = params(ends, &format!("evermint replica {replica}"));
         certificate.subject_alt_names = CertificateParams::new([name])?.subject_alt_names;
         certificate.use_authority_key_identifier_extension = true;
         certificate.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -67,7 +67,7 @@ impl CaSigner {
         let certificate = certificate.signed_by(key, &self.0)?;
         Ok(Issued {
             certificate: certificate.der().clone(),
-            ends: now + lifetime,
+            ends,
         })
     }
 }
@@ -100,14 +100,14 @@ pub(super) fn request(key: &KeyPair) -> Result<Vec<u8>, rcgen::Error> {
 
 /// Returns a self-signed certificate, for a replica that has no other yet.
 pub(super) fn self_signed(key: &KeyPair) -> Result<CertificateDer<'static>, rcgen::Error> {
-    let certificate = params(SystemTime::now(), CA_LIFETIME, "evermint joining replica");
+    let certificate = params(SystemTime::now() + CA_LIFETIME, "evermint joining replica");
     Ok(certificate.self_signed(key)?.der().clone())
 }
 
-fn params(now: SystemTime, lifetime: Duration, name: &str) -> CertificateParams {
+fn params(ends: SystemTime, name: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
-    params.not_before = (now - BACKDATE).into();
-    params.not_after = (now + lifetime).into();
+    params.not_before = (SystemTime::UNIX_EPOCH + VALID_FROM).into();
+    params.not_after = ends.into();
     params.distinguished_name.push(DnType::CommonName, name);
     params
 }
@@ -133,7 +133,7 @@ mod tests {
         let name = |replica| ServerName::try_from(names::text(cluster, replica)).unwrap();
         let certified = |request: &CertificateRequest| {
             let issued = signer
-                .issue(cluster, replica, request.key(), BACKDATE)
+                .issue(cluster, replica, request.key(), SystemTime::now())
                 .unwrap();
             assert!(names::is_valid_for(&issued.certificate, &name(replica)));
             assert!(!names::is_valid_for(

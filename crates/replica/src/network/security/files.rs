@@ -3,16 +3,13 @@
 use std::sync::Arc;
 
 use evermint_core::state::State;
-use evermint_tls::{
-    ClientAuth, ClientConfigs, Files, ParsedFiles, ServerConfigs, client_config, follow, provider,
-    server_config,
-};
-use rustls::client::WebPkiServerVerifier;
+use evermint_tls::{ClientConfigs, Files, ParsedFiles, ServerConfigs, follow};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 use tonic::Status;
 
+use super::cluster_date::{ClusterDate, PeerCertificate};
 use super::names::{CertificateNames, host};
 use crate::config::PeerTlsFiles;
 use crate::error::Error;
@@ -29,7 +26,11 @@ pub(crate) struct Watched {
 
 impl Watched {
     /// Reads the files, and reads them again whenever they change.
-    pub(crate) fn start(tls: &PeerTlsFiles, peers: &[String]) -> Result<Self, Error> {
+    pub(crate) fn start(
+        tls: &PeerTlsFiles,
+        peers: &[String],
+        date: ClusterDate,
+    ) -> Result<Self, Error> {
         let names = match &tls.server_name {
             None => CertificateNames::Hosts,
             Some(name) => {
@@ -46,11 +47,11 @@ impl Watched {
             ca: Some(tls.ca.clone()),
         };
         let material = files.read()?;
-        let (server, client) = configs(&material)?;
+        let (server, client) = configs(&material, &date)?;
         let (tell_servers, server) = watch::channel(server);
         let (tell_clients, client) = watch::channel(client);
         tokio::spawn(async move {
-            let take = |material: &ParsedFiles| match configs(material) {
+            let take = |material: &ParsedFiles| match configs(material, &date) {
                 Ok((server, client)) => {
                     tell_servers.send_replace(server);
                     tell_clients.send_replace(client);
@@ -96,17 +97,14 @@ impl Watched {
 }
 
 /// Returns the server and the client configuration of mutual TLS.
-fn configs(material: &ParsedFiles) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
+fn configs(
+    material: &ParsedFiles,
+    date: &ClusterDate,
+) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
     if let Some(problem) = material.client_problem() {
         tracing::error!("the certificate in peer.tls_cert {problem}");
     }
     let none = || Arc::new(RootCertStore::empty());
     let roots = material.roots.clone().unwrap_or_else(none);
-    let verifier = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider())
-        .build()
-        .map_err(|e| Error::Config(format!("tls: {e}")))?;
-    let identity = material.identity.clone();
-    let server = server_config(identity.clone(), ClientAuth::Required(roots))?;
-    let client = client_config(verifier, Some(identity))?;
-    Ok((Arc::new(server), Arc::new(client)))
+    date.tls_configs(material.identity.clone(), roots, PeerCertificate::Required)
 }

@@ -14,6 +14,7 @@
 
 mod built_in;
 mod cluster_ca;
+mod cluster_date;
 mod files;
 mod join_identity;
 mod joining_client;
@@ -24,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use built_in::{BuiltIn, CheckedJoin};
+pub(crate) use cluster_date::ClusterDate;
 use evermint_tls::{ClientConfigs, ServerConfigs};
 pub(crate) use names::CertificateNames;
 pub(crate) use proof::{ProofSigner, ProofVerifier, check_join, sign_join};
@@ -50,12 +52,18 @@ pub(crate) enum Security {
 }
 
 impl Security {
-    pub(crate) fn new(config: &Config, identity: &DiskIdentity) -> Result<Self, Error> {
+    pub(crate) fn new(
+        config: &Config,
+        identity: &DiskIdentity,
+        date: ClusterDate,
+    ) -> Result<Self, Error> {
         Ok(match &config.tls {
             None => Self::Plain,
-            Some(Tls::Files(files)) => Self::Files(files::Watched::start(files, &config.peers)?),
+            Some(Tls::Files(files)) => {
+                Self::Files(files::Watched::start(files, &config.peers, date)?)
+            }
             Some(Tls::BuiltIn(built_in)) => {
-                Self::BuiltIn(Arc::new(BuiltIn::new(config, built_in, identity)?))
+                Self::BuiltIn(Arc::new(BuiltIn::new(config, built_in, identity, date)?))
             }
         })
     }

@@ -8,6 +8,7 @@ use tonic::{Extensions, Status};
 
 use super::ServerState;
 use crate::local::Local;
+use crate::membership::callers;
 use crate::network::security::{self, Security};
 
 impl ServerState {
@@ -54,6 +55,13 @@ impl ServerState {
             let problem = format!("replica {from} was removed from this cluster");
             return Err(Status::failed_precondition(problem));
         }
+        if callers::note_call(local, from) {
+            self.remember_address(local, extensions, envelope);
+            // Raft would adopt the stranger's term and then elect this replica again, which deposes the majority's leader.
+            if local.leads() && !matches!(sent, MessageKind::Survey) {
+                return Err(conflicting_history());
+            }
+        }
         if matches!(sent, MessageKind::Call) && !local.views.state().replicas.contains_key(&from) {
             let problem = format!("replica {from} is not a member of this cluster");
             return Err(Status::failed_precondition(problem));
@@ -62,10 +70,16 @@ impl ServerState {
             return Err(conflicting_history());
         }
 
+        self.remember_address(local, extensions, envelope);
+        Ok(local)
+    }
+
+    /// Stores the address at which the sender of a message says that it can be reached.
+    fn remember_address(&self, local: &Local, extensions: &Extensions, envelope: &wire::Envelope) {
+        let from = ReplicaId(envelope.from);
         if self.certificate_matches(extensions, from, &envelope.address) {
             local.peer_status.set_address(from, &envelope.address);
         }
-        Ok(local)
     }
 
     /// Whether the certificate of a call is valid for a replica at `address`: if certificates contain hosts,

@@ -1,0 +1,117 @@
+//! Applies the [rules for retries](crate::backoff) to failed mints.
+
+use std::time::Duration;
+
+use crate::apply::Tx;
+use crate::backoff::{Backoff, BackoffCause, retry_after_refusal};
+use crate::credential::{Credential, Health, Refresh, Verdict};
+use crate::mint::{Failure, FailureClass, FailureKind};
+use crate::refresh::{RETRY_AFTER_MAX_MS, URGENT_RETRY_MS, refusal_floor_ms};
+use crate::time::UnixMs;
+
+impl Tx<'_> {
+    /// Starts the pause after `failure`. The caller has already scheduled the ordinary retry and set the health, which
+    /// was `former_health` before.
+    pub(crate) fn start_backoff(
+        &self,
+        credential: &Credential,
+        refresh: &mut Refresh,
+        failure: &Failure,
+        former_health: Health,
+    ) {
+        let refused_since = refresh.refused_since();
+        refresh.backoff = None;
+        if !refresh.is_safe_to_retry(failure.class) {
+            return;
+        }
+
+        let cause = match (failure.class, refused_since) {
+            (FailureClass::GrantRefused | FailureClass::ConfigRefused, _) => {
+                refresh.health.is_final = false;
+                let since = refused_since.unwrap_or(self.stamp.at);
+                BackoffCause::Refused { since }
+            }
+            // An outage says nothing about the material. It must neither hide the refusal, nor put all dead grants back
+            // on the fast schedule.
+            (_, Some(since)) => {
+                refresh.health = former_health.clone();
+                BackoffCause::Refused { since }
+            }
+            // Readers must not hurry an issuer that limits the rate, or a retry that follows the rules for a lost mint.
+            (FailureClass::Throttled, None) => return,
+            (_, None) if refresh.lost.is_some() => return,
+            (FailureClass::Unsent, None) => BackoffCause::Unreachable,
+            (
+                FailureClass::Transient | FailureClass::Unclear | FailureClass::UnknownRefusal,
+                None,
+            ) => BackoffCause::Unavailable,
+        };
+
+        let earliest_retry = self.earliest_retry(refresh, cause, failure);
+        if let BackoffCause::Refused { since } = cause {
+            refresh.due_at = retry_after_refusal(credential, since, earliest_retry, self.stamp.at);
+            // Until a reader asks again, the retry waits behind the mints that somebody needs.
+            refresh.is_wanted = false;
+            if refresh.health.verdict == former_health.verdict {
+                refresh.health.since = former_health.since;
+            }
+        }
+        refresh.backoff = Some(Box::new(Backoff {
+            earliest_retry,
+            cause,
+        }));
+    }
+
+    fn earliest_retry(&self, refresh: &Refresh, cause: BackoffCause, failure: &Failure) -> UnixMs {
+        let pause_ms = match cause {
+            BackoffCause::Unreachable => URGENT_RETRY_MS,
+            BackoffCause::Unavailable | BackoffCause::Refused { .. } => {
+                refusal_floor_ms(&self.settings(), refresh.failures)
+            }
+        };
+        let retry_after_ms = failure.retry_after_ms.unwrap_or(0).min(RETRY_AFTER_MAX_MS);
+
+        self.stamp.at + Duration::from_millis(pause_ms.max(retry_after_ms))
+    }
+
+    /// Retries the refreshes that a refusal stopped before the cluster had feature level 6.
+    ///
+    /// A derived credential needs nothing here, because it is retried when its parent has minted.
+    pub(crate) fn resume_refused_refreshes(&mut self) {
+        let now = self.stamp.at;
+
+        for stored in self.state.credentials.clone().values() {
+            if stored.is_derived() || !stored.refresh.as_ref().is_some_and(can_resume) {
+                continue;
+            }
+
+            let mut credential = Credential::clone(stored);
+            if let Some(refresh) = &mut credential.refresh {
+                refresh.health.is_final = false;
+                refresh.is_wanted = false;
+                refresh.due_at = now;
+                refresh.backoff = Some(Box::new(Backoff {
+                    earliest_retry: now,
+                    cause: BackoffCause::Refused {
+                        since: refresh.health.since,
+                    },
+                }));
+            }
+            self.put_credential(credential);
+        }
+    }
+}
+
+/// Whether an issuer's refusal has stopped a refresh whose material is safe to send again.
+fn can_resume(refresh: &Refresh) -> bool {
+    let health = &refresh.health;
+    let class = match (health.kind(), health.verdict) {
+        (FailureKind::Restored | FailureKind::NoLogin | FailureKind::RefusedByApi, _) => {
+            return false;
+        }
+        (_, Verdict::Misconfigured) => FailureClass::ConfigRefused,
+        _ => FailureClass::GrantRefused,
+    };
+
+    health.is_final && refresh.failures > 0 && refresh.is_safe_to_retry(class)
+}

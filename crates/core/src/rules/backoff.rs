@@ -1,0 +1,123 @@
+//! Decides whether a refused mint is retried, and how far a reader can bring a retry forward.
+//!
+//! A refusal does not prove that the material is invalid. Google now and then refuses a valid key, and a Conditional Access
+//! policy refuses valid grants until an admin changes it. So the *material* decides whether Evermint retries at all, and the
+//! *error* decides only how soon.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::credential::{Credential, Refresh, Verdict};
+use crate::doubt::served;
+use crate::mint::FailureClass;
+use crate::refresh::jitter;
+use crate::strategy::ReplayPolicy;
+use crate::time::{UnixMs, millis};
+
+/// The longest pause between two retries of refused material that nobody reads.
+pub const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
+
+/// The pause after a failed mint. It ends at [`Refresh::due_at`], unless a reader needs the token earlier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backoff {
+    /// The earliest time to which a reader can bring the retry forward.
+    pub earliest_retry: UnixMs,
+    /// Why the pause began.
+    pub cause: BackoffCause,
+}
+
+/// The kinds of failure that have different pauses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BackoffCause {
+    /// No request has reached the issuer.
+    Unreachable,
+    /// The issuer may have seen the request, and gave no clear response.
+    Unavailable,
+    /// The issuer has refused the material, and no mint has succeeded since.
+    Refused {
+        /// The time of the first refusal.
+        since: UnixMs,
+    },
+}
+
+impl Refresh {
+    /// Whether a second request with the same refresh token could make the issuer revoke the grant.
+    pub fn has_single_use_token(&self) -> bool {
+        self.config.strategy.consumes_material() && self.config.replay != ReplayPolicy::Safe
+    }
+
+    /// Whether the material can be sent again, for as long as it takes, after a failure of this class.
+    pub(crate) fn is_safe_to_retry(&self, class: FailureClass) -> bool {
+        // An authorization code works once, and expires within minutes.
+        if self.is_logging_in() {
+            return false;
+        }
+
+        // An issuer that rejects the client or the request has not used up the refresh token.
+        let may_be_spent = class == FailureClass::GrantRefused || self.lost.is_some();
+        !(self.has_single_use_token() && may_be_spent)
+    }
+
+    /// The time of the first refusal, while refused material is being retried.
+    pub fn refused_since(&self) -> Option<UnixMs> {
+        match self.backoff.as_ref()?.cause {
+            BackoffCause::Refused { since } => Some(since),
+            BackoffCause::Unreachable | BackoffCause::Unavailable => None,
+        }
+    }
+
+    /// Whether the issuer has refused the grant itself, whether or not Evermint still retries it.
+    pub fn is_grant_refused(&self) -> bool {
+        let is_refused = self.health.is_final || self.refused_since().is_some();
+        is_refused && self.health.verdict == Verdict::NeedsReauthorization && !self.is_restored()
+    }
+
+    /// Whether a reader is waiting for the retry of a mint that could not reach the issuer.
+    pub fn is_awaited_while_unreachable(&self) -> bool {
+        let cause = self.backoff.as_ref().map(|backoff| backoff.cause);
+        self.is_wanted && cause == Some(BackoffCause::Unreachable)
+    }
+}
+
+impl Credential {
+    /// The time from which a reader brings the retry of a failed mint forward.
+    pub(crate) fn retry_wanted_from(&self) -> Option<UnixMs> {
+        let backoff = self.refresh.as_ref()?.backoff.as_ref()?;
+
+        // The token of a refused grant has often been revoked too, so its expiry says little.
+        let expiry = match backoff.cause {
+            BackoffCause::Refused { .. } => None,
+            BackoffCause::Unreachable | BackoffCause::Unavailable => {
+                served(self).map(|token| token.expires_at)
+            }
+        };
+        Some(backoff.earliest_retry.max(expiry.unwrap_or_default()))
+    }
+}
+
+/// The time of the next retry of material that has been refused since `refused_since`.
+///
+/// The pause is as long as the refusal has lasted, so it doubles with each retry, up to [`REFUSAL_PAUSE_MAX`]. A jitter
+/// adds up to a tenth. A provider is retried before its current token expires, but nothing is retried before
+/// `earliest_retry`.
+pub(crate) fn retry_after_refusal(
+    credential: &Credential,
+    refused_since: UnixMs,
+    earliest_retry: UnixMs,
+    now: UnixMs,
+) -> UnixMs {
+    let pause_ms = millis(now.since(refused_since).min(REFUSAL_PAUSE_MAX));
+    let salt = ("refusal", credential.attempt.0);
+    let jitter_ms = jitter(&credential.id, salt, pause_ms / 10);
+    let mut retry_at = now + Duration::from_millis(pause_ms + jitter_ms);
+
+    // A connection needs a token only when somebody reads it.
+    if let Some(token) = served(credential)
+        && now < token.expires_at
+        && !credential.is_connection()
+    {
+        retry_at = retry_at.min(token.mandatory_from());
+    }
+    retry_at.max(earliest_retry)
+}

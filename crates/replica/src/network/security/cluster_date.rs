@@ -1,0 +1,202 @@
+//! Verifies the certificates of peers by the cluster's date as well as by the local clock.
+//!
+//! If a replica relied on its own clock alone, one wrong clock would cut it off as soon as a peer presents a new certificate.
+//! The cluster's date follows the clocks of a majority, but a replica that has just started knows only the date of its newest
+//! entry. So a certificate is accepted if it is valid by either of the two.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use evermint_core::time::UnixMs;
+use evermint_tls::{ClientAuth, client_config, provider, server_config};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientCertVerifierBuilder, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use rustls::{
+    ClientConfig, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
+    SignatureScheme,
+};
+
+use crate::error::Error;
+use crate::storage::view::Views;
+use crate::time::clock::SharedClock;
+
+/// The date according to the cluster, as far as this replica knows it.
+#[derive(Clone)]
+pub(crate) struct ClusterDate {
+    clock: SharedClock,
+    views: Arc<Views>,
+}
+
+/// Whether a peer may connect without a certificate, as a new replica does to ask for its first one.
+#[derive(Clone, Copy)]
+pub(super) enum PeerCertificate {
+    Optional,
+    Required,
+}
+
+impl ClusterDate {
+    pub(crate) fn new(clock: SharedClock, views: Arc<Views>) -> Self {
+        Self { clock, views }
+    }
+
+    /// The later of the local clock and the cluster's date. Peers would reject a certificate whose lifetime was counted from
+    /// a clock that is behind.
+    pub(super) fn latest(&self) -> SystemTime {
+        let by_cluster = SystemTime::UNIX_EPOCH + self.since_epoch().unwrap_or_default();
+        by_cluster.max(SystemTime::now())
+    }
+
+    /// The configurations of mutual TLS with the peers whose certificates one of the `roots` has signed.
+    pub(super) fn tls_configs(
+        &self,
+        identity: Arc<CertifiedKey>,
+        roots: Arc<RootCertStore>,
+        peer_certificate: PeerCertificate,
+    ) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), Error> {
+        let unusable = |error: VerifierBuilderError| {
+            Error::Config(format!("tls: cannot use the CA of the replicas: {error}"))
+        };
+
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider());
+        let clients: ClientCertVerifierBuilder = match peer_certificate {
+            PeerCertificate::Optional => clients.allow_unauthenticated(),
+            PeerCertificate::Required => clients,
+        };
+        let clients = self.verifier(clients.build().map_err(unusable)?);
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider());
+        let servers = self.verifier(servers.build().map_err(unusable)?);
+
+        let server = server_config(identity.clone(), ClientAuth::Custom(clients))?;
+        let client = client_config(servers, Some(identity))?;
+        Ok((Arc::new(server), Arc::new(client)))
+    }
+
+    fn verifier<V: ?Sized>(&self, inner: Arc<V>) -> Arc<EitherDateVerifier<V>> {
+        Arc::new(EitherDateVerifier {
+            cluster_date: self.clone(),
+            inner,
+        })
+    }
+
+    /// Runs `verify` at the local time, and if that fails, at the cluster's date. Returns the first error.
+    fn verify_at_either<T>(
+        &self,
+        local_time: UnixTime,
+        verify: impl Fn(UnixTime) -> Result<T, rustls::Error>,
+    ) -> Result<T, rustls::Error> {
+        verify(local_time).or_else(|error| match self.since_epoch() {
+            Some(date) => verify(UnixTime::since_unix_epoch(date)).map_err(|_| error),
+            None => Err(error),
+        })
+    }
+
+    /// `None` while this replica has no entries.
+    fn since_epoch(&self) -> Option<Duration> {
+        let state = self.views.state();
+        let has_entries = state.meta.clock > UnixMs(0);
+        has_entries.then(|| state.date(self.clock.now()).since(UnixMs(0)))
+    }
+}
+
+/// Wraps one of rustls's verifiers, and changes only the time at which it checks certificates.
+struct EitherDateVerifier<V: ?Sized> {
+    cluster_date: ClusterDate,
+    inner: Arc<V>,
+}
+
+impl<V: fmt::Debug + ?Sized> fmt::Debug for EitherDateVerifier<V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.fmt(f)
+    }
+}
+
+impl ServerCertVerifier for EitherDateVerifier<WebPkiServerVerifier> {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        self.cluster_date.verify_at_either(now, |time| {
+            self.inner
+                .verify_server_cert(certificate, intermediates, name, ocsp, time)
+        })
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner
+            .verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner
+            .verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
+
+impl ClientCertVerifier for EitherDateVerifier<dyn ClientCertVerifier> {
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        self.cluster_date.verify_at_either(now, |time| {
+            self.inner
+                .verify_client_cert(certificate, intermediates, time)
+        })
+    }
+
+    fn client_auth_mandatory(&self) -> bool {
+        self.inner.client_auth_mandatory()
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner
+            .verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner
+            .verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
