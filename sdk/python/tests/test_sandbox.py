@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from conftest import Server, error
@@ -60,3 +61,28 @@ def test_a_cancelled_creation_leaves_no_sandbox(cluster):
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(cancel())
     assert [request.command for request in cluster.requests] == ["POST", "POST", "DELETE"]
+
+
+def test_sandboxes_that_wait_for_an_issuer_hold_up_nothing_else(cluster):
+    slow = Cluster()
+    slow.open.clear()
+
+    async def task(server):
+        async with server.sandbox():
+            pass
+
+    async def run_beside_waiting_tasks():
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(max_workers=2))
+        waiting = asyncio.gather(*[task(slow) for _ in range(4)])
+        await asyncio.sleep(0)
+        try:
+            await asyncio.wait_for(asyncio.gather(task(cluster), asyncio.to_thread(int)), 5)
+            assert not waiting.done()
+        finally:
+            slow.open.set()
+            await waiting
+
+    try:
+        asyncio.run(run_beside_waiting_tasks())
+    finally:
+        slow.stop()

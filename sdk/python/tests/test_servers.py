@@ -86,3 +86,25 @@ def test_many_users_at_once_open_a_bounded_number_of_connections(replicas, make,
 def test_users_share_one_tls_context():
     first, second = (evermint.TokenSource("crm", user=user, gateways="https://127.0.0.1:1") for user in "ab")
     assert first._tls is second._tls
+
+
+def test_users_of_a_slow_connector_do_not_hold_up_other_providers(replicas, make, monkeypatch):
+    monkeypatch.setattr(_source, "READS_MAX", 2)
+    answer, issuer_responds = replicas[0].answer, threading.Event()
+
+    def slow_for_calendar(request):
+        if "/calendar" in request.path:
+            issuer_responds.wait(10)
+        return answer(request)
+
+    async def read_beside_waiting_users():
+        waiting = asyncio.gather(*[make("calendar", user=f"u-{n}").async_token() for n in range(4)])
+        await asyncio.sleep(0)
+        try:
+            await asyncio.wait_for(make("crm").async_token(), 4)
+        finally:
+            issuer_responds.set()
+            await waiting
+
+    replicas[0].answer = slow_for_calendar
+    asyncio.run(read_beside_waiting_users())

@@ -2,10 +2,12 @@
 
 import asyncio
 import contextlib
+import contextvars
 import os
 import secrets
-from collections.abc import Mapping, Sequence
-from typing import Any, final
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, TypeVar, final
 
 from . import _config, _shared
 from ._api import Api, logger
@@ -15,6 +17,21 @@ from ._errors import ConfigurationError, EvermintError, RefusedError
 TTL_MAX = 365 * 86_400
 # How long an attachment waits for the issuer to accept a narrowing.
 NARROWING_WAIT_MS = 15_000
+
+T = TypeVar("T")
+
+
+def _in_own_thread(work: Callable[[], T]) -> "asyncio.Future[T]":
+    """Runs `work` in a new thread.
+
+    A request can wait many seconds for one user's issuer. In the event loop's small pool of threads, such requests would
+    hold up other sandboxes, and the application's own name lookups.
+    """
+    executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="evermint-sandbox")
+    try:
+        return asyncio.get_running_loop().run_in_executor(executor, contextvars.copy_context().run, work)
+    finally:
+        executor.shutdown(wait=False)
 
 
 @final
@@ -131,7 +148,7 @@ class Sandbox:
         self._delete()
 
     async def __aenter__(self) -> "Sandbox":
-        creating = asyncio.ensure_future(asyncio.to_thread(self.__enter__))
+        creating = _in_own_thread(self.__enter__)
         try:
             return await asyncio.shield(creating)
         except asyncio.CancelledError:
@@ -142,7 +159,7 @@ class Sandbox:
             raise
 
     async def __aexit__(self, *_: object) -> None:
-        await asyncio.shield(asyncio.to_thread(self._delete))
+        await asyncio.shield(_in_own_thread(self._delete))
 
     def _delete(self) -> None:
         """A failure must not replace the result or the exception of the task."""

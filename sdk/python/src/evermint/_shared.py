@@ -33,9 +33,9 @@ class ProcessLock:
         _locks.add(self)
 
 
-def slots(owner: object, count: int) -> asyncio.Semaphore:
-    """The semaphore of `owner` in the running event loop. It exists only while a task holds it or waits for it."""
-    key = (id(owner), asyncio.get_running_loop())
+def slots(owner: object, count: int, name: str = "") -> asyncio.Semaphore:
+    """A semaphore of `owner` in the running event loop. It exists only while a task holds it or waits for it."""
+    key = (id(owner), name, asyncio.get_running_loop())
     return _semaphores.setdefault(key, asyncio.Semaphore(count))
 
 
@@ -46,6 +46,6 @@ def _after_fork() -> None:
 
 
 _locks: WeakSet[ProcessLock] = WeakSet()
-_semaphores: WeakValueDictionary[tuple[int, asyncio.AbstractEventLoop], asyncio.Semaphore] = WeakValueDictionary()
+_semaphores: WeakValueDictionary[tuple[int, str, asyncio.AbstractEventLoop], asyncio.Semaphore] = WeakValueDictionary()
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_after_fork)

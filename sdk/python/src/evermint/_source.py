@@ -18,7 +18,8 @@ from ._token import Cache, Token
 WAIT_MAX = 20
 # Least time between two requests of `follow` that bring nothing new, in seconds.
 POLL_INTERVAL = 0.5
-# Reads of one event loop that are in flight at a cluster. Each has a connection, and replicas limit those.
+# Reads of one provider or connector that an event loop has in flight. Each has a connection, and replicas limit those.
+# Providers do not share this limit, so that users who wait for a slow issuer do not hold up other reads.
 READS_MAX = 100
 
 
@@ -119,7 +120,7 @@ class TokenSource:
             if token := self._usable(refused, began, False):
                 return token
             began = time.monotonic()
-            token = await self._async_run(read, _shared.slots(self._target.replicas, READS_MAX))
+            token = await self._async_run(read, _shared.slots(self._target.replicas, READS_MAX, self._target.path))
             self._last_check = began
             return token
 
