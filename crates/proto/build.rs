@@ -229,7 +229,11 @@ fn methods(pool: &DescriptorPool) -> Result<String> {
             writeln!(code, "impl crate::Method for {} {{", request.name())?;
             writeln!(code, "type Response = {};", response.name())?;
             let path = format!("/{service}/{}", method.name());
-            writeln!(code, "const PATH: &'static str = {path:?};\n}}")?;
+            writeln!(code, "const PATH: &'static str = {path:?};")?;
+            if request.get_field_by_name("workspace").is_some() {
+                writeln!(code, "fn workspace(&self) -> &str {{ &self.workspace }}")?;
+            }
+            writeln!(code, "}}")?;
         }
     }
     Ok(code)

@@ -23,6 +23,11 @@ pub trait Method: prost::Message + Clone + 'static {
     type Response: prost::Message + Default + 'static;
     /// The path of the method in HTTP/2.
     const PATH: &'static str;
+
+    /// The workspace that the request names; empty if it names none.
+    fn workspace(&self) -> &str {
+        ""
+    }
 }
 
 /// `evermint.v1`.

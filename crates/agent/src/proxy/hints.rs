@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 
 use evermint_client::{Credential, Snapshot};
+use evermint_core::destinations::{ALLOW_VENDOR_HOSTS, listed};
 
 use crate::proxy::target::ProxyTarget;
 
@@ -71,34 +72,52 @@ impl Hints {
             .collect()
     }
 
-    /// Warns once about a tunnel to a host whose name resembles that of an attached service. The
+    /// Warns once about a tunnel to a host that seems to belong to an attached service. The
     /// program may be sending a placeholder there, which the agent cannot see or replace.
-    pub(crate) fn tunnelled(&self, snapshot: &Snapshot, host: &str) {
-        let related = snapshot
-            .credentials()
-            .find(|c| c.endpoints().iter().any(|e| is_related(&e.host, host)));
-        let Some(credential) = related else { return };
+    pub(crate) fn tunnelled(&self, snapshot: &Snapshot, endpoint: &ProxyTarget) {
+        let Some(hint) = withheld(snapshot, endpoint).or_else(|| related(snapshot, &endpoint.host))
+        else {
+            return;
+        };
 
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
-        if warned.len() < HINTS_MAX && warned.insert(host.to_owned()) {
-            tracing::warn!(
-                "{host} gets no token for the placeholder of {}: {}",
-                credential.key(),
-                endpoints(credential)
-            );
+        if warned.len() < HINTS_MAX && warned.insert(endpoint.host.clone()) {
+            tracing::warn!("{hint}");
         }
     }
 }
 
+/// Explains why a vendor's host does not get a credential of the vendor's type.
+pub(crate) fn withheld(snapshot: &Snapshot, endpoint: &ProxyTarget) -> Option<String> {
+    let credential = snapshot
+        .credentials()
+        .find(|c| c.is_withheld_from(&endpoint.host, endpoint.port))?;
+    Some(format!(
+        "{} does not get {}, because that is used with a model gateway; if the vendor may see it too, run \
+         `evermint provider update {} --config {ALLOW_VENDOR_HOSTS}=true`",
+        endpoint.host,
+        credential.key(),
+        credential.provider()
+    ))
+}
+
+/// Explains why a host whose name resembles that of an endpoint gets no token.
+fn related(snapshot: &Snapshot, host: &str) -> Option<String> {
+    let credential = snapshot
+        .credentials()
+        .find(|c| c.endpoints().iter().any(|e| is_related(&e.host, host)))?;
+    Some(format!(
+        "{host} gets no token for the placeholder of {}: {}",
+        credential.key(),
+        endpoints(credential)
+    ))
+}
+
 pub(crate) fn endpoints(credential: Credential<'_>) -> String {
-    let all = credential
-        .endpoints()
-        .iter()
-        .map(|e| format!("{}:{}{}", e.host, e.port, e.path));
     format!(
         "provider {} has the endpoints [{}]; add others to its profile",
         credential.provider(),
-        all.collect::<Vec<_>>().join(", ")
+        listed(credential.endpoints())
     )
 }
 

@@ -65,6 +65,15 @@ fn is_bound(state: &AgentState, endpoint: &ProxyTarget) -> bool {
 
 /// Checks an endpoint without a credential. Both the sandbox and the agent have to allow it.
 fn check_unbound(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), ErrorResponse> {
+    check_allowed_hosts(state, endpoint).map_err(|mut refusal| {
+        if let Some(hint) = hints::withheld(&state.client.snapshot(), endpoint) {
+            refusal.message = format!("{}. {hint}", refusal.message);
+        }
+        refusal
+    })
+}
+
+fn check_allowed_hosts(state: &AgentState, endpoint: &ProxyTarget) -> Result<(), ErrorResponse> {
     if !state
         .client
         .snapshot()
@@ -119,9 +128,7 @@ pub(crate) async fn connect(
         Err(error) => return record.end_with(refuse(&connection_error(state, &endpoint, &error))),
     };
 
-    state
-        .hints
-        .tunnelled(&state.client.snapshot(), &endpoint.host);
+    state.hints.tunnelled(&state.client.snapshot(), &endpoint);
     state.metrics.tunnelled.inc();
     state.tasks.spawn(relay(request, upstream));
     record.end_with(Response::new(body::empty()))

@@ -203,7 +203,11 @@ impl<'f> Sender<'f> {
                 adopt: self.adopt,
                 check: self.check,
             };
-            let answer = self.client.gateways.write_again(request).await?;
+            let answer = if request.dry_run {
+                self.client.gateways.read(request).await?
+            } else {
+                self.client.gateways.write_again(request).await?
+            };
             if let Some(room) = &mut dry_run {
                 room.entry(workspace.clone())
                     .or_default()

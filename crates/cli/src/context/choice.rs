@@ -1,68 +1,28 @@
-//! Decides which cluster a command calls, and with which credentials.
+//! Decides which cluster a command calls, in which workspace, and with which credentials.
 //!
-//! A gateway, its CA and its credentials form one unit. They come from flags, from environment variables or from a
-//! context, and flags take precedence. Credentials follow a gateway from another source only within their own cluster.
+//! Each option comes from its flag, or else from its environment variable, or else from the context. The exceptions are
+//! the table under "Contexts" in `docs/reference/settings.md`, and each has one function here:
+//!
+//! | The command has | Function |
+//! | --- | --- |
+//! | a gateway, but names no context | `chosen_context` |
+//! | `--context`, and variables that compete with it | `prefer_named_context` |
+//! | `--gateway`, and credentials that were exported for another gateway | `prefer_gateway_flag` |
+//! | a gateway, and a named context | `fits_context` |
+//!
+//! Where an exception sets a workspace or an identity aside that the user may have meant, it records a [`Conflict`]. The
+//! command can then read, but not change anything.
 
-use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
-use clap::ArgMatches;
-use clap::parser::ValueSource;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 
+use super::given::{GivenOptions, OPERATOR_CREDENTIALS, WORKLOAD_CREDENTIALS, exported_gateways};
 use super::membership::{self, Membership};
 use super::store::{Contexts, StoredContext};
-use crate::common::gateways::ClientArgs;
-
-/// The options that authenticate an operator. A context can store these.
-const OPERATOR_CREDENTIALS: [&str; 2] = ["admin_token_file", "client_cert"];
-
-/// The options that authenticate a sandbox or a client.
-const WORKLOAD_CREDENTIALS: [&str; 4] = [
-    "client_id",
-    "identity_token_file",
-    "sandbox_token_file",
-    "token_file",
-];
-
-/// The source of each option that has a value.
-#[derive(Clone, Debug, Default)]
-pub struct GivenOptions(BTreeMap<String, ValueSource>);
-
-impl GivenOptions {
-    pub fn of(matches: &ArgMatches) -> Self {
-        let levels = std::iter::successors(Some(matches), |m| Some(m.subcommand()?.1));
-        let given = levels.flat_map(|level| {
-            level
-                .ids()
-                .filter_map(|id| Some((id.to_string(), level.value_source(id.as_str())?)))
-        });
-        Self(given.collect())
-    }
-
-    /// Treats an option as if it had not been given.
-    pub fn forget(&mut self, option: &str) {
-        self.0.remove(option);
-    }
-
-    pub fn is_flag(&self, option: &str) -> bool {
-        self.0.get(option) == Some(&ValueSource::CommandLine)
-    }
-
-    fn is_variable(&self, option: &str) -> bool {
-        self.0.get(option) == Some(&ValueSource::EnvVariable)
-    }
-
-    fn has(&self, option: &str) -> bool {
-        self.is_flag(option) || self.is_variable(option)
-    }
-
-    fn credentials(&self) -> impl Iterator<Item = &'static str> {
-        let all = OPERATOR_CREDENTIALS.into_iter().chain(WORKLOAD_CREDENTIALS);
-        all.filter(|option| self.has(option))
-    }
-}
+use crate::common::gateways::{ClientArgs, Conflict};
 
 impl ClientArgs {
     /// Completes the options from the named or the current context, and drops credentials of other clusters.
@@ -70,10 +30,10 @@ impl ClientArgs {
         let given = &mut given.clone();
         let context = self.chosen_context(given)?;
 
-        if let Some((_, stored)) = &context
+        if let Some((name, stored)) = &context
             && given.is_flag("context")
         {
-            self.prefer_context(stored, given)?;
+            self.prefer_named_context(name, stored, given).await?;
         }
         self.prefer_gateway_flag(given).await?;
 
@@ -83,7 +43,7 @@ impl ClientArgs {
             if given.is_variable("admin_token_file")
                 && !given.has("gateway")
                 && stored.has_credentials()
-                && stored.admin_token_file != self.admin_token_file
+                && !self.has_credentials_of(&stored)
             {
                 note(&format!(
                     "warning: EVERMINT_ADMIN_TOKEN_FILE replaces the credentials of context {name}"
@@ -91,6 +51,13 @@ impl ClientArgs {
             }
             self.complete(stored, given);
             self.context = Some(name);
+        }
+
+        for conflict in &self.conflicts {
+            note(&format!(
+                "warning: {}; the first is used for reads",
+                conflict.values
+            ));
         }
         Ok(self)
     }
@@ -113,13 +80,72 @@ impl ClientArgs {
         Ok(Some((name, stored)))
     }
 
+    /// Lets `--context` replace the variables that compete with it, and reports those that had another value.
+    async fn prefer_named_context(
+        &mut self,
+        name: &str,
+        stored: &StoredContext,
+        given: &mut GivenOptions,
+    ) -> Result<()> {
+        let (exported, before) = (self.clone(), given.clone());
+        self.ignore_competing_variables(stored, given)?;
+
+        let is_ignored = |option| before.has(option) && !given.has(option);
+        if is_ignored("workspace") && exported.workspace != stored.workspace() {
+            self.conflicts.push(Conflict {
+                values: format!(
+                    "context {name} has the workspace {}, but EVERMINT_WORKSPACE is {}",
+                    stored.workspace(),
+                    exported.workspace
+                ),
+                flag: "--workspace",
+            });
+        }
+
+        let is_replaced = OPERATOR_CREDENTIALS.into_iter().any(is_ignored)
+            && given.credentials().next().is_none();
+        if !is_replaced || exported.has_credentials_of(stored) {
+            return Ok(());
+        }
+
+        let (variable, flag) = if exported.admin_token_file.is_some() {
+            ("EVERMINT_ADMIN_TOKEN_FILE", "--admin-token-file")
+        } else {
+            ("EVERMINT_CLIENT_CERT", "--client-cert")
+        };
+        if exported.is_exported_for_other_cluster(stored).await {
+            note(&format!(
+                "warning: {variable} is not used, because EVERMINT_GATEWAY is not a known replica of the cluster of context {name}"
+            ));
+            return Ok(());
+        }
+
+        let [own, other] = [
+            stored
+                .admin_token_file
+                .as_ref()
+                .or(stored.client_cert.as_ref()),
+            exported
+                .admin_token_file
+                .as_ref()
+                .or(exported.client_cert.as_ref()),
+        ]
+        .map(|path| path.map_or_else(|| "nothing".to_owned(), |path| evermint_files::shown(path)));
+        self.conflicts.push(Conflict {
+            values: format!("context {name} authenticates with {own}, but {variable} is {other}"),
+            flag,
+        });
+        Ok(())
+    }
+
     /// Ignores the environment variables that compete with a context that the command line names.
-    pub(super) fn prefer_context(
+    pub(super) fn ignore_competing_variables(
         &mut self,
         stored: &StoredContext,
         given: &mut GivenOptions,
     ) -> Result<()> {
         match exported_gateways() {
+            // The variables were exported for this context's own addresses.
             Some(exported)
                 if exported
                     .iter()
@@ -140,6 +166,33 @@ impl ClientArgs {
             }
         }
         Ok(())
+    }
+
+    /// Whether `EVERMINT_GATEWAY` shows that the exported credentials are not meant for the cluster of a context.
+    async fn is_exported_for_other_cluster(&self, stored: &StoredContext) -> bool {
+        let Some(gateway) = exported_gateways() else {
+            return false;
+        };
+
+        let (home, exported) = self.both_sides(stored, &GivenOptions::default());
+        let exported = Self {
+            gateway,
+            ..exported
+        };
+        matches!(
+            membership::check(&home, &exported).await,
+            Membership::Foreign
+        )
+    }
+
+    /// Whether these options authenticate with the same file as a context. A token takes precedence over a certificate.
+    fn has_credentials_of(&self, stored: &StoredContext) -> bool {
+        let resolved = |token: &Option<PathBuf>, certificate: &Option<PathBuf>| {
+            let path: &Path = token.as_ref().or(certificate.as_ref())?;
+            Some(path.canonicalize().unwrap_or_else(|_| path.to_owned()))
+        };
+        resolved(&self.admin_token_file, &self.client_cert)
+            == resolved(&stored.admin_token_file, &stored.client_cert)
     }
 
     /// Ignores exported credentials if `--gateway` leads out of the cluster that they were exported for.
@@ -165,7 +218,9 @@ impl ClientArgs {
         match membership::check(&home, self).await {
             Membership::Same(gateways) => self.gateway = gateways,
             // Scripts turn to another replica precisely when the exported one is down.
-            Membership::Unknown => {}
+            Membership::Unknown => note(
+                "warning: the cluster at EVERMINT_GATEWAY cannot be asked whether --gateway is one of its replicas; the credentials in the environment are sent there anyway",
+            ),
             Membership::Foreign => {
                 refuse_workload_variables(given)?;
                 self.ignore_variables(&OPERATOR_CREDENTIALS, given);
@@ -200,7 +255,12 @@ impl ClientArgs {
                 self.gateway = gateways;
                 return Ok(true);
             }
-            Membership::Unknown if is_pinned => return Ok(true),
+            Membership::Unknown if is_pinned => {
+                note(&format!(
+                    "warning: the cluster of context {name} cannot be asked whether the gateway is one of its replicas; the context is used if the gateway's certificate is from the context's CA"
+                ));
+                return Ok(true);
+            }
             Membership::Unknown | Membership::Foreign => {}
         }
 
@@ -210,6 +270,16 @@ impl ClientArgs {
             note(&format!(
                 "warning: {problem}, so EVERMINT_CONTEXT is ignored"
             ));
+            if !given.has("workspace") && self.workspace != stored.workspace() {
+                self.conflicts.push(Conflict {
+                    values: format!(
+                        "the workspace without a context is {}, but context {name} has {}",
+                        self.workspace,
+                        stored.workspace()
+                    ),
+                    flag: "--workspace",
+                });
+            }
             return Ok(false);
         }
         Err(usage(format!(
@@ -279,11 +349,11 @@ impl ClientArgs {
 
     /// Takes the options that were not given from a context.
     pub(super) fn complete(&mut self, stored: StoredContext, given: &GivenOptions) {
+        if !given.has("workspace") {
+            stored.workspace().clone_into(&mut self.workspace);
+        }
         if !given.has("gateway") {
             self.gateway = stored.gateway;
-        }
-        if !given.has("workspace") {
-            self.workspace = stored.workspace.unwrap_or_else(|| "default".to_owned());
         }
         self.tls_ca = self.tls_ca.take().or(stored.tls_ca);
 
@@ -293,12 +363,6 @@ impl ClientArgs {
             self.client_key = stored.client_key;
         }
     }
-}
-
-/// The gateways in the environment, even if a flag overrides them.
-pub(super) fn exported_gateways() -> Option<Vec<String>> {
-    let list = std::env::var("EVERMINT_GATEWAY").ok()?;
-    (!list.is_empty()).then(|| list.split(',').map(str::to_owned).collect())
 }
 
 /// Ignoring the credentials of a sandbox or a client could run the command with an operator's permissions instead.

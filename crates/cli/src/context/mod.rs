@@ -1,6 +1,7 @@
 //! `evermint context` and `evermint whoami`: gateway, CA, login and workspace under a name.
 
 mod choice;
+mod given;
 mod membership;
 pub mod personal;
 mod store;
@@ -9,11 +10,11 @@ mod view;
 use std::path::PathBuf;
 
 use anyhow::Result;
-pub use choice::GivenOptions;
 use evermint_core::id::{Name, Workspace};
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
+pub use given::GivenOptions;
 use store::{Contexts, StoredContext};
 use tonic::Code;
 
@@ -63,7 +64,7 @@ impl ContextCommand {
         };
         let contexts = contexts?;
 
-        if contexts.current.is_some() && !is_set && choice::exported_gateways().is_some() {
+        if contexts.current.is_some() && !is_set && given::exported_gateways().is_some() {
             note(
                 "warning: EVERMINT_GATEWAY is set, so commands ignore the current context; unset it, or pass --context",
             );
@@ -96,7 +97,7 @@ async fn set(name: String, mut client: ClientArgs, mut given: GivenOptions) -> R
     ];
     let is_edit = options.iter().any(|option| given.is_flag(option));
     if is_edit && let Some(stored) = Contexts::load()?.contexts.get(&name) {
-        client.prefer_context(stored, &mut given)?;
+        client.ignore_competing_variables(stored, &mut given)?;
         client.check_move(&name, stored, &given).await?;
     }
     client.prefer_gateway_flag(&mut given).await?;

@@ -33,6 +33,10 @@ pub(super) struct StoredContext {
 }
 
 impl StoredContext {
+    pub(super) fn workspace(&self) -> &str {
+        self.workspace.as_deref().unwrap_or("default")
+    }
+
     pub(super) fn has_credentials(&self) -> bool {
         self.admin_token_file.is_some() || self.client_cert.is_some()
     }

@@ -70,7 +70,7 @@ pub struct InferenceSetArgs {
     #[arg(long, value_name = "KEY")]
     credential_key: Option<String>,
     /// Send calls to this model gateway or server instead of the provider's own API. Give its base URL, or the URL of a
-    /// call as the vendor's console shows it.
+    /// call as the vendor's console shows it. Repeat it whenever you change the route.
     #[arg(long, value_name = "URL")]
     url: Option<String>,
     /// The API that --url serves. By default, the URL or the provider's type decides.

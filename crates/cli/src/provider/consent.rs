@@ -59,7 +59,11 @@ impl ConsentArgs {
                 .flat_map(|found| &found.refreshes)
                 .any(has_grant)
             {
-                self.ask(&format!("the grant of provider {provider}"), client)?;
+                let workspace = &client.workspace;
+                self.ask(
+                    &format!("the grant of provider {provider} (workspace {workspace})"),
+                    client,
+                )?;
             }
         }
         Ok(())

@@ -5,7 +5,7 @@ use evermint_report::page::{Cell, Page, Row, absolute};
 use evermint_report::words::{name, verdict_cell};
 
 use crate::common::out::Render;
-use crate::common::view::text_cell;
+use crate::common::view::{paragraph, text_cell};
 
 fn credential(c: &v1::Credential, page: &Page) -> Row {
     let names = std::iter::once(&c.key).chain(&c.outputs);
@@ -22,6 +22,11 @@ fn credential(c: &v1::Credential, page: &Page) -> Row {
         ("GENERATION", c.generation.into()),
         ("EXPIRES", expires),
     ]
+}
+
+fn destinations(credential: &v1::Credential) -> Option<String> {
+    let listed = credential.destinations.join(", ");
+    (!listed.is_empty()).then(|| format!("{} may be sent to {listed}", credential.key))
 }
 
 pub(crate) fn row(p: &v1::Provider, page: &Page) -> Row {
@@ -61,6 +66,7 @@ impl Render for v1::Provider {
             "no credentials; add a minted one with `evermint provider refresh configure`",
             credential,
         );
+        paragraph(self.credentials.iter().filter_map(destinations), page);
     }
 }
 
@@ -84,6 +90,7 @@ mod tests {
                 expires_at_ms: Some(NOW + 41 * 60_000),
                 verdict: v1::Verdict::Fresh as i32,
                 outputs: Vec::new(),
+                destinations: vec!["aiplatform.googleapis.com:443".into()],
             }],
             version: 3,
             created_at_ms: NOW - 3_600_000,
@@ -104,7 +111,9 @@ mod tests {
              config     region=europe-west4\n\
              \n\
              CREDENTIAL       KIND       VERDICT  GENERATION  EXPIRES\n\
-             VERTEX_AI_TOKEN  refreshed  fresh    7           in 41 min\n"
+             VERTEX_AI_TOKEN  refreshed  fresh    7           in 41 min\n\
+             \n\
+             VERTEX_AI_TOKEN may be sent to aiplatform.googleapis.com:443\n"
         );
     }
 
@@ -131,6 +140,7 @@ mod tests {
                     "expires_at": "2026-07-16T00:41:00.000Z",
                     "verdict": "fresh",
                     "outputs": [],
+                    "destinations": ["aiplatform.googleapis.com:443"],
                 }],
                 "version": 3,
                 "created_at": "2026-07-15T23:00:00.000Z",

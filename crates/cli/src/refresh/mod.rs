@@ -405,6 +405,10 @@ pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<E
         revoke_after_ms: args.revoke.map(Time::as_millis),
     };
     let answer = client.gateways.write(request).await?;
+    if args.revoke.is_some() {
+        client.gateways.report_target(&client.workspace);
+    }
+
     let mut view = RefreshView::new(answer.status, answer.position);
     if let Some(wait) = args.wait {
         return await_mint(client, view, wait, args.revoke.is_some()).await;

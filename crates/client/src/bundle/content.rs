@@ -59,6 +59,7 @@ pub(crate) struct CredentialContent {
     pub(crate) known_at: Option<UnixMs>,
     pub(crate) variables: Vec<Variable>,
     pub(crate) endpoints: Vec<Binding>,
+    pub(crate) withheld_endpoints: Vec<Binding>,
     pub(crate) access: Option<v1::AccessPolicy>,
     pub(crate) slot: TokenSlot,
 }
@@ -209,6 +210,7 @@ impl From<v1::ResolvedRoute> for RouteContent {
 impl From<v1::BundleCredential> for CredentialContent {
     fn from(credential: v1::BundleCredential) -> Self {
         let endpoints = credential.endpoints.into_iter();
+        let withheld = credential.withheld_endpoints.into_iter();
         Self {
             provider: credential.provider,
             provider_id: Some(credential.provider_id).filter(|id| !id.is_empty()),
@@ -219,6 +221,7 @@ impl From<v1::BundleCredential> for CredentialContent {
             known_at: credential.known_at_ms.map(UnixMs),
             variables: credential.variables.into_iter().map(variable).collect(),
             endpoints: endpoints.filter_map(endpoint).collect(),
+            withheld_endpoints: withheld.filter_map(endpoint).collect(),
             access: credential.access,
             slot: slot(credential.token, credential.unavailable),
         }

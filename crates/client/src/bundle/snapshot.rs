@@ -522,6 +522,12 @@ impl<'a> Credential<'a> {
         self.content.access.as_ref()
     }
 
+    /// Whether this is an endpoint of the vendor that does not get the values, because they are used with a model gateway.
+    pub fn is_withheld_from(self, host: &str, port: u16) -> bool {
+        let mut withheld = self.content.withheld_endpoints.iter();
+        withheld.any(|endpoint| fits(endpoint, host, port))
+    }
+
     /// The endpoint with this host and port, to which the values may be sent at some path.
     pub fn endpoint(self, host: &str, port: u16) -> Option<&'a Binding> {
         let mut endpoints = self.content.endpoints.iter();

@@ -91,7 +91,15 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         let end = end.map(|end| times.when(end.0)).unwrap_or_default();
         let link = history_link(&visit.workspace, name, key);
         let cause = credential.refresh.as_ref().map(|r| r.health.cause.clone());
-        let mut row = Row::new(key, link, vec![state_of(credential, now), end.into()]);
+        let listed = provider.credentials.iter().find(|listed| listed.key == key);
+        let destinations = listed
+            .map(|listed| listed.destinations.join(", "))
+            .unwrap_or_default();
+        let mut row = Row::new(
+            key,
+            link,
+            vec![state_of(credential, now), end.into(), destinations.into()],
+        );
         row.buttons
             .extend(login_button(&visit.caller, stored, credential, now));
         row.detail(cause.unwrap_or_default())
@@ -113,7 +121,7 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
     let rows = stored.map(|p| state.credentials_of(p).map(|c| row(p, c)).collect());
     page.tables.push(Table {
         title: "Credentials",
-        columns: &["Credential", "State", "Expires"],
+        columns: &["Credential", "State", "Expires", "May be sent to"],
         rows: rows.unwrap_or_default(),
         empty: "No credentials.",
         ..Table::default()

@@ -2,8 +2,9 @@
 //! that are not secret.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use super::{Auth, Format, Profile, template};
+use super::{Auth, Format, Profile, refusal, template};
 use crate::id::CredentialKey;
 
 /// An endpoint that accepts a credential.
@@ -25,6 +26,11 @@ impl Binding {
     /// The URL and all paths below it. `None` if secrets may not be sent to the URL.
     pub fn of_url(url: &str) -> Option<Self> {
         Format::Url.check(url).ok()?;
+        Self::below(url)
+    }
+
+    /// A URL that has been checked, and all paths below it.
+    pub(crate) fn below(url: &str) -> Option<Self> {
         let (scheme, rest) = url.split_once("://")?;
         let rest = rest.split(['?', '#']).next()?;
         let (authority, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
@@ -47,6 +53,52 @@ impl Binding {
             body_rewrite: false,
             refused_statuses: Vec::new(),
         })
+    }
+
+    /// Whether it has the host and the port of `other`, with any path.
+    pub(crate) fn has_host_of(&self, other: &Self) -> bool {
+        let [pattern, host] = [self, other].map(|binding| Vec::from_iter(binding.host.split('.')));
+
+        // Two different patterns are not compared.
+        self.port == other.port
+            && (self.host == other.host
+                || (!other.host.contains('*') && labels_match(&pattern, &host)))
+    }
+
+    /// Whether every request that matches `other` certainly matches this binding too.
+    pub fn covers(&self, other: &Self) -> bool {
+        let has_path = match self.path.strip_suffix("**") {
+            Some("" | "/") => true,
+            Some(prefix) => other.path.starts_with(prefix),
+            None => self.path.is_empty() || self.path == other.path,
+        };
+        has_path && self.has_host_of(other)
+    }
+}
+
+impl fmt::Display for Binding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            host, port, path, ..
+        } = self;
+        if host.contains(':') {
+            write!(f, "[{host}]:{port}{path}")
+        } else {
+            write!(f, "{host}:{port}{path}")
+        }
+    }
+}
+
+fn labels_match(pattern: &[&str], host: &[&str]) -> bool {
+    match (pattern, host) {
+        ([], []) => true,
+        (["**", rest @ ..], [_, tail @ ..]) => {
+            labels_match(rest, tail) || labels_match(pattern, tail)
+        }
+        ([label, rest @ ..], [first, tail @ ..]) => {
+            refusal::fits(label, first) && labels_match(rest, tail)
+        }
+        _ => false,
     }
 }
 
@@ -71,6 +123,18 @@ impl Profile {
     /// endpoint with missing or invalid placeholders is left out, which never allows more than the profile.
     pub fn bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
         self.bindings_without(config, &[])
+    }
+
+    /// The [`bindings`](Self::bindings) that belong to the vendor of a model API. A host that the operator has entered is
+    /// not one of them.
+    pub(crate) fn vendor_bindings(&self, config: &BTreeMap<String, String>) -> Vec<Binding> {
+        if self.inference.is_empty() {
+            return Vec::new();
+        }
+
+        let entered = self.config.iter().filter(|key| key.format == Format::Host);
+        let entered = Vec::from_iter(entered.map(|key| format!("{{{}}}", key.name)));
+        self.bindings_without(config, &Vec::from_iter(entered.iter().map(String::as_str)))
     }
 
     /// As [`bindings`](Self::bindings), without the endpoints that have one of these templates as their host.

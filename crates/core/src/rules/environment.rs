@@ -11,6 +11,7 @@ use aws_lc_rs::digest::{Context, SHA256};
 use crate::attachment::Attachment;
 use crate::bundle::{AttachedInput, Inputs};
 use crate::credential::Credential;
+use crate::destinations::ProviderDestinations;
 use crate::id::{CredentialKey, SandboxId};
 use crate::profile::Auth;
 use crate::profile::binding::Binding;
@@ -78,6 +79,8 @@ pub struct SecretPart {
     pub variables: Vec<Variable>,
     /// The endpoints to which the values may be sent, in order.
     pub bindings: Arc<[Binding]>,
+    /// The vendor's endpoints that are not in `bindings`, because the credential is used with a model gateway.
+    pub withheld: Vec<Binding>,
     /// The terms on which the sandbox uses the provider.
     pub attachment: Attachment,
 }
@@ -121,7 +124,7 @@ pub struct Problem {
 pub fn environment(inputs: &Inputs, catalog: &Catalog) -> Environment {
     let mut gathering = EnvironmentBuilder::default();
     for attached in &inputs.attached {
-        gathering.provider(inputs.sandbox.id, attached, catalog);
+        gathering.provider(inputs, attached, catalog);
     }
     gathering.environment
 }
@@ -147,13 +150,13 @@ struct EnvironmentBuilder<'a> {
 }
 
 impl<'a> EnvironmentBuilder<'a> {
-    fn provider(&mut self, sandbox: SandboxId, attached: &'a AttachedInput, catalog: &Catalog) {
+    fn provider(&mut self, inputs: &Inputs, attached: &'a AttachedInput, catalog: &Catalog) {
         let provider = &attached.provider;
         let profile = catalog.profile_for(&provider.kind, attached.profile.as_deref());
-        let bindings: Arc<[Binding]> = match profile {
-            Some(profile) => profile.bindings(&provider.config).into(),
-            None => Arc::from_iter(base_url(provider).and_then(Binding::of_url)),
-        };
+        let routes = inputs.routes.iter().map(|input| &*input.route);
+        let destinations = ProviderDestinations::new(profile, provider, routes);
+
+        let bindings = destinations.possible_endpoints();
         if bindings.is_empty() && !attached.credentials.is_empty() {
             let cause = match profile {
                 Some(_) => "its profile has no endpoint for these settings",
@@ -165,6 +168,8 @@ impl<'a> EnvironmentBuilder<'a> {
                 format!("{cause}; placeholders are not replaced"),
             );
         }
+
+        // Handles do not depend on routes, so running programs keep their placeholders when a route changes.
         let built_in = profile.filter(|_| attached.profile.is_none());
         let in_handles = built_in.map_or_else(
             || bindings.to_vec(),
@@ -180,15 +185,18 @@ impl<'a> EnvironmentBuilder<'a> {
                     let auth = profile
                         .map(|profile| profile.auth(&key))
                         .unwrap_or_default();
-                    variable(sandbox, credential, &name, &in_handles, auth)
+                    variable(inputs.sandbox.id, credential, &name, &in_handles, auth)
                 })
                 .collect();
             variables.sort_by(|a, b| a.key.cmp(&b.key));
+
+            let own = destinations.of(&credential.id.key);
             self.environment.secrets.push(SecretPart {
                 provider: Arc::clone(provider),
                 credential: Arc::clone(credential),
                 variables,
-                bindings: Arc::clone(&bindings),
+                bindings: own.endpoints.into(),
+                withheld: own.withheld,
                 attachment: attached.attachment.clone(),
             });
         }

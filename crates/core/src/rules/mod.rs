@@ -6,6 +6,7 @@ pub mod bundle;
 pub mod change;
 pub mod clock_changes;
 pub mod derived;
+pub mod destinations;
 pub mod doubt;
 pub mod environment;
 pub mod failover;

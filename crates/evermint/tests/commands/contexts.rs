@@ -178,10 +178,294 @@ async fn a_gateway_and_its_credentials_come_from_one_source() {
 
     let deleted = run(&exported, "--context staging sandbox delete in-staging");
     assert!(
-        deleted
-            .err
-            .contains(&format!("{} (context staging)", staging.url)),
+        deleted.err.contains(&format!(
+            "{} (context staging), workspace default",
+            staging.url
+        )),
         "{deleted:#?}"
     );
     tokio::join!(prod.stop(), staging.stop());
+}
+
+/// How a command comes to the context `prod`, which has the workspace `sales` and the token file `admin`.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Naming {
+    Current,
+    Variable,
+    Flag,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Address {
+    /// The context's own.
+    Listed,
+    /// Another name of the same replica.
+    Alias,
+    /// A replica of another cluster.
+    Foreign,
+}
+
+/// The options of one command. The exported workspace is `acme`, and the exported token file is `exported`.
+#[derive(Clone, Copy, Debug)]
+struct Given {
+    naming: Naming,
+    gateway_flag: Option<Address>,
+    gateway_variable: Option<Address>,
+    exports_workspace: bool,
+    exports_token: bool,
+}
+
+#[derive(Debug, PartialEq)]
+struct Target {
+    gateway: Address,
+    workspace: &'static str,
+    token: Option<&'static str>,
+    has_conflict: bool,
+}
+
+impl Given {
+    fn all() -> Vec<Self> {
+        let addresses = [
+            None,
+            Some(Address::Listed),
+            Some(Address::Alias),
+            Some(Address::Foreign),
+        ];
+        let mut all = Vec::new();
+        for naming in [Naming::Current, Naming::Variable, Naming::Flag] {
+            for gateway_flag in addresses {
+                for gateway_variable in addresses {
+                    for (exports_workspace, exports_token) in
+                        [(false, false), (false, true), (true, false), (true, true)]
+                    {
+                        all.push(Self {
+                            naming,
+                            gateway_flag,
+                            gateway_variable,
+                            exports_workspace,
+                            exports_token,
+                        });
+                    }
+                }
+            }
+        }
+        all
+    }
+
+    /// What the table under "Contexts" in docs/reference/settings.md says. `None` if the command is refused.
+    fn documented_target(self) -> Option<Target> {
+        let is_foreign = |address| address == Address::Foreign;
+        let mut gateway = self.gateway_flag.or(self.gateway_variable);
+        let mut workspace = self.exports_workspace.then_some("acme");
+        let mut token = self.exports_token.then_some("exported");
+        let mut has_conflict = false;
+
+        // Row 1.
+        let mut uses_context = self.naming != Naming::Current || gateway.is_none();
+
+        // Rows 2 and 3.
+        match (self.naming, self.gateway_variable) {
+            (Naming::Flag, None) => has_conflict = token.take().is_some(),
+            (Naming::Flag, Some(exported @ (Address::Alias | Address::Foreign))) => {
+                gateway = self.gateway_flag;
+                has_conflict = workspace.take().is_some();
+                has_conflict |= token.take().is_some() && !is_foreign(exported);
+            }
+            _ => {}
+        }
+
+        // Row 4.
+        if let Some((flag, variable)) = self.gateway_flag.zip(self.gateway_variable)
+            && is_foreign(flag) != is_foreign(variable)
+        {
+            token = None;
+        }
+
+        // Rows 5 and 6.
+        let has_own_token = self.gateway_flag.is_some() && token.is_some();
+        if uses_context && gateway.is_some_and(is_foreign) && !has_own_token {
+            if self.naming == Naming::Flag || self.gateway_flag.is_none() {
+                return None;
+            }
+            uses_context = false;
+            has_conflict = workspace.is_none();
+        }
+
+        Some(Target {
+            gateway: gateway.unwrap_or(Address::Listed),
+            workspace: workspace.unwrap_or(if uses_context { "sales" } else { "default" }),
+            token: token.or(uses_context.then_some("admin")),
+            has_conflict,
+        })
+    }
+}
+
+/// Two clusters that accept the same token, and the context `prod` for the first one.
+struct Clusters {
+    prod: Site,
+    other: Site,
+}
+
+impl Clusters {
+    async fn start() -> Self {
+        let (prod, other) = tokio::join!(Site::guarded(), Site::guarded());
+        prod.write("exported", crate::site::ADMIN_TOKEN);
+
+        let mut set = prod.command(&["context", "set", "prod", "--workspace=sales"]);
+        assert_eq!(
+            ran(set.env("XDG_CONFIG_HOME", prod.path()), "").code,
+            Some(0)
+        );
+        Self { prod, other }
+    }
+
+    fn url(&self, address: Address) -> String {
+        match address {
+            Address::Listed => self.prod.url.clone(),
+            Address::Alias => self.prod.url.replace("127.0.0.1", "localhost"),
+            Address::Foreign => self.other.url.clone(),
+        }
+    }
+
+    fn run(&self, given: Given, line: &str) -> Ran {
+        let mut command = program();
+        command
+            .env("XDG_CONFIG_HOME", self.prod.path())
+            .current_dir(self.prod.path())
+            .args(line.split(' '));
+        match given.naming {
+            Naming::Current => &mut command,
+            Naming::Variable => command.env("EVERMINT_CONTEXT", "prod"),
+            Naming::Flag => command.arg("--context=prod"),
+        };
+
+        if let Some(address) = given.gateway_flag {
+            command.args(["--gateway", &self.url(address)]);
+        }
+        if let Some(address) = given.gateway_variable {
+            command.env("EVERMINT_GATEWAY", self.url(address));
+        }
+        if given.exports_workspace {
+            command.env("EVERMINT_WORKSPACE", "acme");
+        }
+        if given.exports_token {
+            command.env(
+                "EVERMINT_ADMIN_TOKEN_FILE",
+                self.prod.path().join("exported"),
+            );
+        }
+        ran(&mut command, "")
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_combination_of_flags_variables_and_context_follows_the_manual() {
+    let clusters = Clusters::start().await;
+    for given in Given::all() {
+        let read = clusters.run(given, "whoami -o json");
+        let write = clusters.run(given, "sandbox delete absent");
+        let Some(target) = given.documented_target() else {
+            assert_eq!(
+                (read.code, write.code),
+                (Some(2), Some(2)),
+                "{given:?}: {read:#?}"
+            );
+            continue;
+        };
+
+        let me: Value =
+            serde_json::from_str(&read.out).unwrap_or_else(|_| panic!("{given:?}: {read:#?}"));
+        let token = me["admin_token_file"]
+            .as_str()
+            .and_then(|path| path.rsplit('/').next());
+        let url = clusters.url(target.gateway);
+        assert_eq!(
+            (&me["gateway"], &me["workspace"], token),
+            (&json!([url]), &json!(target.workspace), target.token),
+            "{given:?}"
+        );
+
+        if target.has_conflict {
+            assert!(read.err.contains("warning: "), "{given:?}: {read:#?}");
+            assert!(
+                write.code == Some(2) && write.err.contains("nothing was changed"),
+                "{given:?}: {write:#?}"
+            );
+        } else if target.token.is_some() {
+            let place = format!("workspace {}\n", target.workspace);
+            assert!(
+                write.code == Some(0) && write.err.contains(&place),
+                "{given:?}: {write:#?}"
+            );
+        } else {
+            assert!(
+                write.err.contains("missing authorization"),
+                "{given:?}: {write:#?}"
+            );
+        }
+    }
+    tokio::join!(clusters.prod.stop(), clusters.other.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_conflict_names_both_values_and_flags_settle_it() {
+    let clusters = Clusters::start().await;
+    let given = Given {
+        naming: Naming::Flag,
+        gateway_flag: None,
+        gateway_variable: Some(Address::Alias),
+        exports_workspace: true,
+        exports_token: true,
+    };
+    clusters.prod.write("box.yaml", "sandboxes: [{name: box}]");
+
+    for line in ["sandbox create box", "apply -f box.yaml"] {
+        let refused = clusters.run(given, line);
+        let error = refused
+            .err
+            .lines()
+            .find(|line| line.starts_with("error"))
+            .unwrap();
+        for value in [
+            "sales",
+            "acme",
+            "/admin",
+            "/exported",
+            "--workspace",
+            "--admin-token-file",
+        ] {
+            assert!(error.contains(value), "{line}: {value}: {refused:#?}");
+        }
+    }
+    assert!(
+        clusters
+            .run(given, "diff -f box.yaml")
+            .out
+            .contains("1 to create")
+    );
+
+    let settled = clusters.run(
+        given,
+        "sandbox create box --workspace acme --admin-token-file exported",
+    );
+    assert_eq!(
+        (settled.code, settled.err.contains("warning")),
+        (Some(0), false),
+        "{settled:#?}"
+    );
+    tokio::join!(clusters.prod.stop(), clusters.other.stop());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_follows_the_gateway_flag_with_a_warning_while_its_own_gateway_is_down() {
+    let site = Site::guarded().await;
+    let mut command = site.command(&["sandbox", "list", "--gateway", &site.url]);
+    // Port 1 on loopback has no listener.
+    let listed = ran(command.env("EVERMINT_GATEWAY", "http://127.0.0.1:1"), "");
+
+    assert!(
+        listed.code == Some(0) && listed.err.contains("sent there anyway"),
+        "{listed:#?}"
+    );
+    site.stop().await;
 }

@@ -12,6 +12,7 @@ mod cli;
 mod compromised;
 mod contexts;
 mod credential;
+mod destinations;
 mod docs;
 mod doctor;
 mod endpoints;

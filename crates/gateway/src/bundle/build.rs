@@ -356,6 +356,7 @@ impl Assembler<'_> {
             token: token.ok(),
             variables: part.variables.iter().map(encode::variable).collect(),
             endpoints: part.bindings.iter().map(encode::binding).collect(),
+            withheld_endpoints: part.withheld.iter().map(encode::binding).collect(),
             ..service::traits(part, self.inputs, self.catalog)
         }
     }

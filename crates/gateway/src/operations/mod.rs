@@ -8,6 +8,7 @@ pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod commit;
 pub(crate) mod connectors;
+mod destinations;
 pub(crate) mod idempotency;
 pub(crate) mod login;
 mod objects;

@@ -103,6 +103,10 @@ impl Operations {
         let Some(profiles) = reviewed.profiles else {
             return Ok((None, reviewed.findings));
         };
+        for profile in &profiles {
+            self.destinations_added_by(call, &scope, profile)?;
+        }
+
         let ids: Vec<ProfileId> = profiles.iter().map(|p| p.id.clone()).collect();
         let command = Command::ImportProfiles(ImportProfiles {
             scope: scope.clone(),
@@ -133,6 +137,8 @@ impl Operations {
         let Ok([profile]) = <[Profile; 1]>::try_from(profiles) else {
             return Err(error::invalid_field("text", "must hold one document"));
         };
+        self.destinations_added_by(call, &scope, &profile)?;
+
         let key = (scope.clone(), profile.id.clone());
         let command = Command::UpdateProfile(UpdateProfile {
             scope,

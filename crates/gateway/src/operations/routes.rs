@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use evermint_core::bundle::RouteInput;
-use evermint_core::command::{Command, DeleteRoute, Kind, SetRoute};
-use evermint_core::id::{CredentialId, CredentialKey, Name, Workspace};
+use evermint_core::command::{Command, DeleteRoute, Kind, Refusal, SetRoute};
+use evermint_core::id::{CredentialId, CredentialKey, Name, Position, Workspace};
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::route::NoUpstream;
 use evermint_core::profile::{Auth, Profile};
 use evermint_core::provider::{Provider, Route};
 use evermint_core::state::State;
 use evermint_core::upstream::RouteUpstream;
-use evermint_proto::{Method as _, v1};
+use evermint_proto::v1;
 
 use super::page::{List, PageRequest};
 use super::reads::readable::TokenName;
@@ -20,7 +20,6 @@ use crate::auth::caller::Call;
 use crate::auth::roles::Role;
 use crate::bundle::{build, encode};
 use crate::error::{self, Error};
-use crate::reason::Reason;
 use crate::validate::{RequestValidator, entry};
 
 /// A route to set.
@@ -105,20 +104,15 @@ impl Operations {
         new: NewRoute,
     ) -> Result<Written<StoredRoute>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
+
+        // The checks below must not miss a route to a gateway that another replica has just stored.
+        self.replica.read(true).await?;
         let provider = self.find_source(&workspace, &new.provider).await?;
         let found = self.profile_of(&provider);
         let profile = found.as_ref().map(CatalogEntry::profile);
 
-        // Whoever chooses the URL can receive the provider's token there.
-        if new.upstream.url.is_some()
-            && !call
-                .caller
-                .may(v1::ResolveRouteRequest::PATH, Some(&workspace))
-        {
-            return Err(error::new(
-                Reason::ScopeMissing,
-                "scope 'sandbox:write' required for a route with its own url",
-            ));
+        if new.upstream.url.is_some() {
+            call.require_new_destination(&workspace, "a route with its own url")?;
         }
 
         let (credential, mut problem) =
@@ -134,10 +128,15 @@ impl Operations {
             problem = Some(error.to_string());
         }
         self.check_upstream(&new.upstream, &provider, &resolved.unwrap_or_default().auth)?;
+        if credential
+            .as_ref()
+            .is_some_and(|key| !provider.credentials.contains(key))
+        {
+            return Err(Refusal::NotFound(Kind::Credential).into());
+        }
 
-        let key = (workspace.clone(), new.name.clone());
-        let command = Command::SetRoute(SetRoute {
-            workspace,
+        let route = Route {
+            workspace: workspace.clone(),
             name: new.name,
             provider: provider.id,
             credential,
@@ -145,6 +144,23 @@ impl Operations {
             timeout_secs: new.timeout_secs,
             limit_models: new.limit_models,
             upstream: new.upstream,
+            version: 0,
+            touched: Position::default(),
+            set: String::new(),
+        };
+        self.keep_keys_at_gateway(&permit, &workspace, &route.name, Some(&route))
+            .await?;
+
+        let key = (workspace, route.name.clone());
+        let command = Command::SetRoute(SetRoute {
+            workspace: route.workspace,
+            name: route.name,
+            provider: route.provider,
+            credential: route.credential,
+            model: route.model,
+            timeout_secs: route.timeout_secs,
+            limit_models: route.limit_models,
+            upstream: route.upstream,
         });
         let written = self.propose(&permit, command).await?;
         Ok(written.map(|_, state| StoredRoute {
@@ -300,6 +316,10 @@ impl Operations {
         name: Name,
     ) -> Result<Written<bool>, Error> {
         let permit = call.require(Role::Editor, &workspace)?;
+        self.replica.read(true).await?;
+        self.keep_keys_at_gateway(&permit, &workspace, &name, None)
+            .await?;
+
         let command = Command::DeleteRoute(DeleteRoute { workspace, name });
         self.propose(&permit, command).await
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use clap::Args;
 use evermint_process::duration::Time;
+use evermint_process::exit::usage;
 use evermint_tls::ClientConfigs;
 use rustls::sign::CertifiedKey;
 
@@ -16,7 +17,7 @@ use crate::common::out::OutputFormat;
 #[command(next_help_heading = "Client options")]
 pub struct ClientArgs {
     /// Context that supplies the gateway, CA, credentials and workspace; empty for none. The flag takes precedence over
-    /// environment variables. Default: EVERMINT_CONTEXT, or the current context if no gateway is given.
+    /// EVERMINT_GATEWAY. Default: EVERMINT_CONTEXT, or the current context if no gateway is given.
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
     /// URLs of the replicas' API, separated by commas. If one cannot be reached, the next one is tried.
@@ -60,6 +61,33 @@ pub struct ClientArgs {
     /// Whether destructive calls report their cluster on standard error.
     #[arg(skip)]
     pub reports_cluster: bool,
+    /// With any of these, the command must not change anything.
+    #[arg(skip)]
+    pub conflicts: Vec<Conflict>,
+}
+
+/// Two sources disagree about the workspace or the identity of a command, and either could be meant.
+#[derive(Clone, Debug)]
+pub struct Conflict {
+    /// Names both sources and their values.
+    pub(crate) values: String,
+    /// The flag that settles it.
+    pub(crate) flag: &'static str,
+}
+
+/// Fails if a command that is about to change something has conflicts.
+pub(super) fn refuse_conflicts(conflicts: &[Conflict]) -> Result<()> {
+    if conflicts.is_empty() {
+        return Ok(());
+    }
+
+    let described = conflicts
+        .iter()
+        .map(|Conflict { values, flag }| format!("{values}; choose one with {flag}"));
+    Err(usage(format!(
+        "nothing was changed: {}",
+        Vec::from_iter(described).join("; also, ")
+    )))
 }
 
 impl ClientArgs {
@@ -67,8 +95,10 @@ impl ClientArgs {
     /// because other programs run the command in any directory.
     ///
     /// # Errors
-    /// If the current directory is unknown.
+    /// If the options have conflicts, or the current directory is unknown.
     pub fn options(&self) -> Result<Vec<String>> {
+        refuse_conflicts(&self.conflicts)?;
+
         let gateways = self.gateway.iter().flat_map(|url| ["--gateway", url]);
         let mut options: Vec<String> = gateways.map(str::to_owned).collect();
         options.extend(["--workspace".to_owned(), self.workspace.clone()]);

@@ -3,8 +3,10 @@
 mod args;
 mod errors;
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -23,7 +25,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
-pub use self::args::{ClientArgs, absolute};
+use self::args::refuse_conflicts;
+pub use self::args::{ClientArgs, Conflict, absolute};
 pub use self::errors::{AFTER_THE_MINT, explain};
 use self::errors::{REASON, connection_failure, field_errors, no_gateway_error};
 use crate::personal;
@@ -48,8 +51,12 @@ pub struct Gateways {
     written: AtomicU64,
     /// The context that the gateways come from.
     context: Option<String>,
-    /// Whether the next destructive call reports which cluster it went to.
-    reports_cluster: AtomicBool,
+    /// Whether destructive calls report the cluster and the workspace that they went to.
+    reports_cluster: bool,
+    /// The workspaces that have been reported.
+    reported: Mutex<BTreeSet<String>>,
+    /// With any of these, writes are refused.
+    conflicts: Vec<Conflict>,
 }
 
 struct Gateway {
@@ -138,24 +145,29 @@ impl Gateways {
             current: AtomicUsize::new(0),
             written: AtomicU64::new(0),
             context: args.context.clone(),
-            reports_cluster: AtomicBool::new(args.reports_cluster),
+            reports_cluster: args.reports_cluster,
+            reported: Mutex::default(),
+            conflicts: args.conflicts.clone(),
         })
     }
 
     /// Makes a call that changes something. Asks another gateway only if the first one certainly did nothing.
     pub async fn write<M: Method>(&self, request: M) -> Result<M::Response> {
+        refuse_conflicts(&self.conflicts)?;
         let call = async |wire| self.send_write(wire, request.clone()).await;
         self.attempt(Retry::IfNotExecuted, call).await
     }
 
     /// Makes a write that may be repeated. Asks another gateway if its answer is lost.
     pub async fn write_again<M: Method>(&self, request: M) -> Result<M::Response> {
+        refuse_conflicts(&self.conflicts)?;
         self.open(async |wire| self.send_write(wire, request.clone()).await)
             .await
     }
 
     /// Makes writes that may be repeated, side by side on one connection. Those that fail are made again one by one.
     pub async fn write_each<M: Method>(&self, requests: &[M]) -> Result<Vec<Result<M::Response>>> {
+        refuse_conflicts(&self.conflicts)?;
         let together = async |wire: GatewayConnection| {
             let calls = requests.iter();
             let calls = calls.map(|request| self.send_write(wire.clone(), request.clone()));
@@ -176,9 +188,10 @@ impl Gateways {
         wire: GatewayConnection,
         request: M,
     ) -> Result<Response<M::Response>, Status> {
+        let workspace = request.workspace().to_owned();
         let response = unary(wire, request).await?;
-        if is_destructive(M::PATH) && self.reports_cluster.swap(false, Ordering::Relaxed) {
-            evermint_process::stdio::note(&format!("cluster: {}", self.cluster()));
+        if is_destructive(M::PATH) {
+            self.report_target(&workspace);
         }
 
         let position = response.metadata().get(metadata::POSITION);
@@ -193,6 +206,7 @@ impl Gateways {
         &self,
         request: M,
     ) -> Result<Result<M::Response, Vec<FieldError>>> {
+        refuse_conflicts(&self.conflicts)?;
         self.open(
             async |wire| match self.send_write(wire, request.clone()).await {
                 Err(status) if !field_errors(&status).is_empty() => {
@@ -229,6 +243,20 @@ impl Gateways {
         call: impl AsyncFn(GatewayConnection) -> Result<Response<T>, Status>,
     ) -> Result<T> {
         self.attempt(Retry::Idempotent, call).await
+    }
+
+    /// Tells the operator where a destructive call went, once for each workspace. That is empty for the cluster itself.
+    pub(crate) fn report_target(&self, workspace: &str) {
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        if !self.reports_cluster || !reported.insert(workspace.to_owned()) {
+            return;
+        }
+
+        let mut line = format!("cluster: {}", self.cluster());
+        if !workspace.is_empty() {
+            line += &format!(", workspace {workspace}");
+        }
+        evermint_process::stdio::note(&line);
     }
 
     /// The cluster as the operator knows it: its gateway and its context.

@@ -101,6 +101,7 @@ mod tests {
             ended_at_ms: (state != State::Open).then_some(NOW - 1_000),
             ended_position: 12,
             user: String::new(),
+            generation: 0,
         }
     }
 

@@ -135,3 +135,27 @@ async fn a_further_credential_does_not_replace_the_token_of_a_gateway_route() {
     );
     place.site.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_agent_refuses_the_vendor_the_key_of_a_gateway_and_names_the_setting() {
+    let place = Place::start().await;
+    place.done("inference set r --provider a --model m --url https://gateway.invalid/v1");
+    let call_vendor = async || {
+        let (_agent, program) = place.run("--sandbox a --allow-host pypi.invalid", &[]);
+        let request = super::through(&program)
+            .get(&place.api)
+            .bearer_auth(&program["CRM_KEY"]);
+        let response = request.send().await.unwrap();
+        (response.status().as_u16(), response.text().await.unwrap())
+    };
+
+    let (status, text) = call_vendor().await;
+    assert!(
+        status == 403 && text.contains("allow_vendor_hosts=true"),
+        "{status}: {text}"
+    );
+
+    place.done("provider update a --config allow_vendor_hosts=true");
+    assert_eq!(call_vendor().await.0, 200);
+    place.site.stop().await;
+}

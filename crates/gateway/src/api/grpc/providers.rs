@@ -64,7 +64,12 @@ impl Providers for Services {
 
         let now = self.operations.replica.now();
         Ok(Response::new(v1::GetProviderResponse {
-            provider: Some(encode::provider(&state, &provider, now)),
+            provider: Some(encode::provider(
+                &state,
+                self.operations.catalog(),
+                &provider,
+                now,
+            )),
             position: state.meta.position.0,
         }))
     }
@@ -90,7 +95,7 @@ impl Providers for Services {
         let providers = list
             .items
             .iter()
-            .map(|provider| encode::provider(&list.state, provider, now))
+            .map(|provider| encode::provider(&list.state, self.operations.catalog(), provider, now))
             .collect();
         Ok(Response::new(v1::ListProvidersResponse {
             providers,
@@ -104,15 +109,11 @@ impl Providers for Services {
     ) -> Result<Response<v1::UpdateProviderResponse>, Status> {
         let (call, request) = open(request)?;
         let mut fields = RequestValidator::default();
-        let must_apply = request.wait;
+        let (waits, must_apply) = (request.wait, request.wait && !request.accept_pending);
         let update = provider_update(&mut fields, request);
         let (subject, change) = fields.finish(|| update)?;
 
-        let wait = if must_apply {
-            Wait::Always
-        } else {
-            Wait::ForEdits
-        };
+        let wait = if waits { Wait::Always } else { Wait::ForEdits };
         let verification = Verification::new(Probe::First, wait);
         let written = self
             .operations
@@ -125,6 +126,7 @@ impl Providers for Services {
         let (provider, refreshes) = self.registered(&written);
         Ok(Response::new(v1::UpdateProviderResponse {
             pending: written.result.is_pending,
+            unchanged_material: false,
             known_refresh_token: written.result.is_token_known(),
             provider,
             position: written.position.0,
@@ -163,7 +165,7 @@ impl Services {
         let provider = state
             .providers
             .get(&written.result.provider.id)
-            .map(|provider| encode::provider(state, provider, now));
+            .map(|provider| encode::provider(state, self.operations.catalog(), provider, now));
 
         let refreshes = written
             .result

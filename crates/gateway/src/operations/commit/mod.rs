@@ -98,6 +98,9 @@ impl Operations {
         let planned = plan::plan(&state, &self.ports, subject, change, permissions)?;
 
         call.require(planned.role, &subject.workspace)?;
+        if planned.adds_destination {
+            call.require_new_destination(&subject.workspace, "a setting that adds a destination")?;
+        }
         Ok(planned)
     }
 

@@ -6,6 +6,7 @@
 pub(crate) mod change;
 mod check;
 pub(crate) mod connector;
+mod destinations;
 pub(crate) mod diff;
 pub(crate) mod grant;
 mod identity;
@@ -29,6 +30,7 @@ use evermint_core::command::{
     ApplyPlan, Command, CreateProvider, Kind, Refusal, RenameProvider, SetLabels,
 };
 use evermint_core::credential::Credential;
+use evermint_core::destinations::listed;
 use evermint_core::id::Position;
 use evermint_core::labels::LABELS_MAX;
 use evermint_core::profile::Profile;
@@ -71,6 +73,8 @@ pub(crate) struct Planned {
     pub(crate) is_independent: bool,
     /// The role that the change needs in its workspace.
     pub(crate) role: Role,
+    /// Whether it lets agents send a stored credential to a further place.
+    pub(crate) adds_destination: bool,
     /// The refreshes that the request is about, also those that stay as they are.
     pub(crate) refreshes: Vec<PlannedRefresh>,
     /// How a user logs in for the first of them.
@@ -228,6 +232,7 @@ impl<'a> Planner<'a> {
         self.merge_settings(&mut fields, &mut provider, sorted.settings, &removals);
         self.merge_labels(&mut fields, &mut provider, &removals);
         fields.finish(|| Some(()))?;
+        let added = self.added_destinations(&provider)?;
 
         let mut planned = Planned {
             refreshes: self.refreshes(&provider, sorted.refresh)?,
@@ -235,6 +240,7 @@ impl<'a> Planner<'a> {
             is_new: self.stored.is_none(),
             is_independent: false,
             role: Role::Maintainer,
+            adds_destination: !added.is_empty(),
             login: PlannedLogin::default(),
             command: ApplyPlan::default(),
             changes: Changes::default(),
@@ -256,6 +262,12 @@ impl<'a> Planner<'a> {
         self.check_host_selection(&planned)?;
         self.check_narrowings(&planned)?;
         self.describe(&mut planned);
+        if planned.adds_destination && !self.change.delete_config.is_empty() {
+            planned.changes.warnings.push(format!(
+                "the credentials can now be sent to {}",
+                listed(&added)
+            ));
+        }
 
         match self.stored {
             None => self.create(&mut planned, values)?,

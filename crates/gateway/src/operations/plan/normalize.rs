@@ -3,6 +3,7 @@
 //! This is the only part of the planner that knows which front end a change came from.
 
 use evermint_core::credential::Credential;
+use evermint_core::destinations::ALLOW_VENDOR_HOSTS;
 use evermint_core::identity::Identity;
 use evermint_core::profile::login::setting;
 
@@ -122,12 +123,13 @@ impl<'a> Planner<'a> {
         if let Some(stored) = self.stored
             && self.intent.omitted == Omitted::Removed
         {
-            removals.settings.extend(
-                stored
-                    .config
-                    .keys()
-                    .filter(|name| !self.is_discovered(name)),
-            );
+            for (name, value) in &stored.config {
+                // The deletion of a route can store this restriction, which only another value lifts.
+                let withholds = name == ALLOW_VENDOR_HOSTS && value == "false";
+                if !withholds && !self.is_discovered(name) {
+                    removals.settings.push(name);
+                }
+            }
             removals.labels.extend(stored.labels.keys());
             removals.return_to.extend(
                 stored

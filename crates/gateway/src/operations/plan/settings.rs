@@ -1,6 +1,7 @@
 //! Keeps a provider's settings from being stored without effect.
 
 use evermint_core::command::Refusal;
+use evermint_core::destinations::ALLOW_VENDOR_HOSTS;
 use evermint_core::profile::Format;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
@@ -24,7 +25,8 @@ impl Planner<'_> {
         for (name, value) in &self.change.config {
             let is_known = profile.config.iter().any(|key| key.is_called(name))
                 || addresses.contains(&name)
-                || setting::ALL.contains(&name.as_str());
+                || setting::ALL.contains(&name.as_str())
+                || name == ALLOW_VENDOR_HOSTS;
             if is_known
                 || !planned.provider.config.contains_key(name)
                 || self

@@ -256,6 +256,13 @@ impl Planner<'_> {
                 credentials.insert(key.clone(), None);
             }
         }
+        for key in credentials.keys() {
+            planned
+                .changes
+                .warnings
+                .extend(self.check_removal(stored, key)?);
+        }
+
         credentials.extend(
             self.changed_values(planned, values)?
                 .into_iter()

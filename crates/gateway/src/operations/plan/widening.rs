@@ -30,6 +30,8 @@ enum Meaning {
     Expiry,
     /// A restriction that is on or off.
     Switch,
+    /// A permission that is on or off. Without a value, a default between the two applies.
+    Consent,
     /// An access level of the agent's rules.
     AccessLevel,
     /// The permissions of a GitHub App's token, in JSON.
@@ -44,6 +46,7 @@ const FIELDS: &[(&str, Meaning)] = &[
     ("labels.*", Meaning::Grant),
     // Providers and connectors. Operators choose the names below `config`, `material` and `narrow`.
     ("config.authorization_scopes", Meaning::Selection),
+    ("config.allow_vendor_hosts", Meaning::Consent),
     ("config.*", Meaning::Opaque),
     ("refresh.*.material.repositories", Meaning::Filter),
     ("refresh.*.material.repository_ids", Meaning::Filter),
@@ -130,6 +133,7 @@ impl Meaning {
             Self::Limit => limit(to) > limit(from),
             Self::Expiry => !from.is_empty() && (to.is_empty() || to > from),
             Self::Switch => to != "true",
+            Self::Consent => to == "true" || from == "false",
             Self::AccessLevel => !matches!(
                 (from, to),
                 ("" | "full", _)
@@ -214,6 +218,8 @@ mod tests {
             ),
             ("expires_at_ms", "9", "10"),
             ("limit_models", "true", "false"),
+            ("config.allow_vendor_hosts", "", "true"),
+            ("config.allow_vendor_hosts", "false", ""),
         ] {
             assert!(
                 widens(field, narrow, wide) && !widens(field, wide, narrow),

@@ -1,5 +1,6 @@
 //! Makes a profile match its text.
 
+use evermint_core::destinations::listed;
 use evermint_core::field::FieldError;
 use evermint_core::profile::{Profile, Scope};
 use evermint_profiles::Severity;
@@ -37,6 +38,12 @@ impl Operations {
         let [profile] = profiles.as_slice() else {
             return Err(error::invalid_field("yaml", "must hold one document"));
         };
+
+        let added = self.destinations_added_by(call, &scope, profile)?;
+        if !added.is_empty() {
+            changes.add("new_destinations", "", &listed(&added));
+        }
+
         let state = self.state();
         let Some(stored) = state.profiles.get(&(scope.clone(), profile.id.clone())) else {
             let (written, findings) = self.import_profiles(call, scope, &texts).await?;

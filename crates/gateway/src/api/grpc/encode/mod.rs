@@ -9,6 +9,7 @@ use evermint_core::credential::{
     Credential, Doubt, LostMint, Phase, Reason, Refresh, Ticket, Verdict,
 };
 use evermint_core::derived;
+use evermint_core::destinations::{Destinations, ProviderDestinations};
 use evermint_core::failover::Failover;
 use evermint_core::id::ProviderId;
 use evermint_core::material_expiry;
@@ -64,7 +65,13 @@ pub(crate) fn health(health: Option<VoterHealth>) -> v1::Health {
     }
 }
 
-pub(crate) fn provider(state: &State, provider: &Provider, now: UnixMs) -> v1::Provider {
+pub(crate) fn provider(
+    state: &State,
+    catalog: &Catalog,
+    provider: &Provider,
+    now: UnixMs,
+) -> v1::Provider {
+    let destinations = ProviderDestinations::in_state(state, catalog, provider);
     v1::Provider {
         id: provider.id.to_string(),
         workspace: provider.workspace.to_string(),
@@ -73,7 +80,7 @@ pub(crate) fn provider(state: &State, provider: &Provider, now: UnixMs) -> v1::P
         config: provider.config.clone(),
         credentials: state
             .credentials_of(provider)
-            .map(|c| credential(state, c, now))
+            .map(|c| credential(state, c, &destinations.of(&c.id.key), now))
             .collect(),
         labels: provider.labels.clone(),
         version: provider.version,
@@ -81,7 +88,12 @@ pub(crate) fn provider(state: &State, provider: &Provider, now: UnixMs) -> v1::P
     }
 }
 
-fn credential(state: &State, credential: &Credential, now: UnixMs) -> v1::Credential {
+fn credential(
+    state: &State,
+    credential: &Credential,
+    destinations: &Destinations,
+    now: UnixMs,
+) -> v1::Credential {
     let value = credential.value.as_ref();
     v1::Credential {
         key: credential.id.key.to_string(),
@@ -96,6 +108,7 @@ fn credential(state: &State, credential: &Credential, now: UnixMs) -> v1::Creden
             .filter(|name| **name != credential.id.key)
             .map(ToString::to_string)
             .collect(),
+        destinations: destinations.all().iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -298,6 +311,10 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
         position: revocation.position().0,
         user: text(revocation.user.as_ref()),
         grant: revocation.target == Target::Grant,
+        generation: match revocation.target {
+            Target::Grant => 0,
+            Target::Value(generation) => generation.0,
+        },
         asked_at_ms: date(revocation.asked_at),
         ..Default::default()
     };
@@ -489,6 +506,7 @@ pub(crate) fn audit(state: &State, record: &AuditRecord) -> v1::AuditRecord {
             who: by.who.clone(),
             from: by.from.clone(),
             replica: by.replica.0,
+            name: String::new(),
         }),
         event: Some(event),
         fields: fields

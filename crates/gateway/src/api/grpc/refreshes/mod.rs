@@ -69,6 +69,8 @@ impl Refreshes for Services {
             status: self.registered(&written).1.pop(),
             position: written.position.0,
             known_refresh_token: written.result.is_token_known(),
+            unchanged_material: false,
+            warnings: written.result.changes.warnings,
         }))
     }
 

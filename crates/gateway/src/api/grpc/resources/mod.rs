@@ -81,16 +81,9 @@ impl Resources for Services {
             verification: Verification::new(probe, Wait::Always).after_catching_up(),
         };
         let mut results = vec![v1::ResourceResult::default(); request.resources.len()];
-        let mut stages: [Vec<_>; 3] = Default::default();
+        let mut stages: [Vec<_>; 4] = Default::default();
         for (i, resource) in request.resources.into_iter().enumerate() {
-            let is_profile = resource.profile.is_some() || resource.platform_profile.is_some();
-            let stage = if is_profile {
-                0
-            } else if resource.provider.is_some() || resource.connector.is_some() {
-                1
-            } else {
-                2
-            };
+            let stage = stage_of(&resource);
             stages[stage].push(run.apply(resource).map(move |result| (i, result)).boxed());
         }
         for stage in stages {
@@ -127,6 +120,24 @@ impl Resources for Services {
     }
 }
 
+/// Objects are written after those that they depend on.
+fn stage_of(resource: &v1::Resource) -> usize {
+    if resource.profile.is_some() || resource.platform_profile.is_some() {
+        0
+    } else if resource.provider.is_some() || resource.connector.is_some() {
+        1
+    } else if resource
+        .route
+        .as_ref()
+        .is_some_and(|route| route.url.is_empty())
+    {
+        // After a route to a gateway, a route without a URL would be refused.
+        2
+    } else {
+        3
+    }
+}
+
 /// Checks the role and the scope of the method that takes `M`.
 fn allow<M: Method>(call: &Call) -> Result<(), Error> {
     let method = policy::method(M::PATH).ok_or_else(|| error::unimplemented(M::PATH))?;
@@ -134,14 +145,14 @@ fn allow<M: Method>(call: &Call) -> Result<(), Error> {
 }
 
 fn result(is_new: bool, Changes { fields, warnings }: Changes) -> v1::ResourceResult {
-    let (action, changes) = match (is_new, fields.is_empty()) {
-        (true, _) => (Action::Create, Vec::new()),
-        (false, true) => (Action::Unchanged, fields),
-        (false, false) => (Action::Update, fields),
+    let action = match (is_new, fields.is_empty()) {
+        (true, _) => Action::Create,
+        (false, true) => Action::Unchanged,
+        (false, false) => Action::Update,
     };
     v1::ResourceResult {
         action: action.into(),
-        changes,
+        changes: fields,
         warnings,
         ..Default::default()
     }
@@ -280,7 +291,9 @@ impl Run<'_> {
         if let Some(adoption) = adoption.flatten() {
             operations.adopt(self.call, &self.scope(), adoption).await?;
         }
-        changes.fields.extend(planned.changes.fields);
+        if !planned.is_new {
+            changes.fields.extend(planned.changes.fields);
+        }
         changes.warnings.extend(planned.changes.warnings);
         let single_use = planned
             .refreshes

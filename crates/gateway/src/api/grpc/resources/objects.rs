@@ -46,6 +46,9 @@ pub(super) trait Declared: Clone + Send + Sync {
     /// The fields by which it is compared.
     fn fields(&self) -> Value;
 
+    /// The fields with which it gives access to tokens or events when it is created.
+    fn grants(&self) -> Value;
+
     /// Adds what its fields do not show about a change from `stored`.
     fn describe(&self, _stored: &Self, _: &mut Changes) {}
 
@@ -94,17 +97,16 @@ pub(super) async fn apply<D: Declared>(
         .clone()
         .write(stored.as_ref(), &Run { services, ..run })
         .await?;
-    if let Some((stored, (_, written))) = stored
-        .as_ref()
-        .zip(run.stored::<D>(&copy.replica.latest(), declared.name()))
-    {
-        changes.compare("", &stored.fields(), &written.fields());
-        written.describe(stored, &mut changes);
-    }
-    if let Some((written, _)) = run.stored::<D>(&copy.replica.latest(), declared.name()) {
+    if let Some((object, written)) = run.stored::<D>(&copy.replica.latest(), declared.name()) {
+        if let Some(stored) = &stored {
+            changes.compare("", &stored.fields(), &written.fields());
+            written.describe(stored, &mut changes);
+        } else {
+            changes.compare("", &Value::Null, &written.grants());
+        }
         changes
             .warnings
-            .extend(real.narrowing_risks(&before, &written));
+            .extend(real.narrowing_risks(&before, &object));
     }
     let is_changed = stored.is_none() || !changes.fields.is_empty();
     let adoption = object
@@ -125,6 +127,10 @@ pub(super) async fn apply<D: Declared>(
         client_secret,
         ..result(stored.is_none(), changes)
     })
+}
+
+fn non_empty(text: &str) -> Option<&str> {
+    (!text.is_empty()).then_some(text)
 }
 
 fn fixed(field: &str, kind: &str) -> Status {
@@ -154,6 +160,10 @@ impl Declared for v1::SetRouteRequest {
 
     fn fields(&self) -> Value {
         json!(self)
+    }
+
+    fn grants(&self) -> Value {
+        json!({ "url": non_empty(&self.url) })
     }
 
     async fn write(
@@ -191,6 +201,10 @@ impl Declared for v1::DeclaredSandbox {
         let restricted = self.attachments.iter().filter(|a| !is_whole(a));
         let restricted: BTreeMap<_, _> = restricted.map(|a| (&a.provider, a)).collect();
         json!({ "providers": providers, "restrictions": restricted })
+    }
+
+    fn grants(&self) -> Value {
+        json!({ "providers": Vec::from_iter(self.attachments.iter().map(|a| &a.provider)) })
     }
 
     fn describe(&self, stored: &Self, changes: &mut Changes) {
@@ -361,6 +375,15 @@ impl Declared for v1::CreateClientRequest {
         Some((Stored::Client(client), export::client(state, client)))
     }
 
+    fn grants(&self) -> Value {
+        json!({
+            "credentials": self.credentials,
+            "labels": self.labels,
+            "connector": non_empty(&self.connector),
+            "agent": self.agent.then_some(true),
+        })
+    }
+
     fn describe(&self, stored: &Self, changes: &mut Changes) {
         // Fewer labels select more providers, and none selects none.
         let selects_more = !self.labels.is_empty()
@@ -442,6 +465,10 @@ impl Declared for v1::CreateWebhookRequest {
 
     fn fields(&self) -> Value {
         json!({ "url": self.url.split('?').next(), "events": self.events })
+    }
+
+    fn grants(&self) -> Value {
+        json!({ "url": self.url.split('?').next() })
     }
 
     fn describe(&self, stored: &Self, changes: &mut Changes) {

@@ -1,0 +1,262 @@
+//! Where a credential may be sent, and the changes that could add a destination.
+
+use serde_json::Value;
+
+use crate::site::{Ran, Site};
+
+const GATEWAY: &str = "https://llm.corp.example/v1";
+const AT_GATEWAY: &str = "llm.corp.example:443/v1/**";
+const VENDOR: &str = "api.openai.com:443";
+
+fn run(site: &Site, line: &str) -> Ran {
+    site.run(&Vec::from_iter(line.split(' ')))
+}
+
+#[track_caller]
+fn done(site: &Site, line: &str) -> Ran {
+    site.done(&Vec::from_iter(line.split(' ')))
+}
+
+#[track_caller]
+fn refused(site: &Site, line: &str, reason: &str) {
+    let ran = run(site, line);
+    assert!(
+        ran.code != Some(0) && ran.err.contains(reason),
+        "{line}: {ran:#?}"
+    );
+}
+
+/// A site whose provider `corp` has the type `openai`, and is attached to the sandbox `box`.
+async fn site_with_provider(options: &str) -> Site {
+    let site = Site::start().await;
+    done(
+        &site,
+        format!("provider create corp --type openai --credential OPENAI_API_KEY=key {options}")
+            .trim_end(),
+    );
+    done(&site, "sandbox create box --provider corp");
+    site
+}
+
+/// Whether the vendor gets a credential of `corp`. The listed destinations and the bundle have to agree.
+#[track_caller]
+fn vendor_gets(site: &Site, key: &str) -> bool {
+    let has_vendor = |credentials: &Value, field: &str| {
+        let credential = credentials
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|c| c["key"] == key)
+            .unwrap();
+        credential[field]
+            .as_array()
+            .unwrap()
+            .iter()
+            .any(|entry| entry.to_string().contains("api.openai.com"))
+    };
+    let listed = has_vendor(
+        &site.json(&["provider", "get", "corp"])["credentials"],
+        "destinations",
+    );
+    let bound = has_vendor(
+        &site.json(&["sandbox", "bundle", "box"])["credentials"],
+        "endpoints",
+    );
+
+    assert_eq!(listed, bound);
+    listed
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_key_of_a_gateway_stays_there_whatever_happens_to_its_route() {
+    let site = site_with_provider("").await;
+    done(
+        &site,
+        "provider create direct --type openai --credential OPENAI_API_KEY=other",
+    );
+    assert!(vendor_gets(&site, "OPENAI_API_KEY"));
+
+    let set = format!("inference set --provider corp --model m --url {GATEWAY}");
+    for change in [
+        "inference delete inference.local",
+        "inference set --provider direct --model m",
+    ] {
+        done(&site, &set);
+        assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
+        let shown = done(&site, "provider get corp").out;
+        assert!(
+            shown.contains(&format!("OPENAI_API_KEY may be sent to {AT_GATEWAY}\n")),
+            "{shown}"
+        );
+
+        for omitted in [
+            "--model other",
+            "--model other --url=",
+            "second --model other",
+        ] {
+            refused(
+                &site,
+                &format!("inference set --provider corp {omitted}"),
+                "allow_vendor_hosts=true",
+            );
+        }
+
+        done(&site, change);
+        assert!(!vendor_gets(&site, "OPENAI_API_KEY"), "{change}");
+        refused(
+            &site,
+            "inference set --provider corp --model m",
+            "allow_vendor_hosts=true",
+        );
+
+        let removed = done(
+            &site,
+            "provider update corp --remove-config allow_vendor_hosts",
+        );
+        assert!(removed.err.contains(VENDOR), "{removed:#?}");
+    }
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_vendor_gets_a_key_when_the_operator_says_so() {
+    let site = site_with_provider("--credential SECOND_KEY=second").await;
+    done(
+        &site,
+        &format!("inference set --provider corp --model m --url {GATEWAY}"),
+    );
+
+    // A URL speaks only for the credential of its route.
+    done(
+        &site,
+        "inference set direct --provider corp --model m --credential-key SECOND_KEY --url https://api.openai.com/v1",
+    );
+    assert!(vendor_gets(&site, "SECOND_KEY") && !vendor_gets(&site, "OPENAI_API_KEY"));
+
+    refused(
+        &site,
+        "provider update corp --config allow_vendor_hosts=yes",
+        "true or false",
+    );
+    done(
+        &site,
+        "provider update corp --config allow_vendor_hosts=true",
+    );
+    assert!(vendor_gets(&site, "OPENAI_API_KEY"));
+    done(&site, "inference set --provider corp --model m");
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_base_url_that_is_omitted_or_empty_does_not_lead_to_the_vendor() {
+    let site = site_with_provider(&format!("--config base_url={GATEWAY}")).await;
+    done(&site, "inference set --provider corp --model m");
+    assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
+
+    let declare = |config: &str| {
+        let provider = format!(
+            "{{name: corp, type: openai, config: {config}, credentials: {{OPENAI_API_KEY: {{file: key}}}}}}"
+        );
+        site.write("key", "key");
+        site.write("corp.yaml", &format!("providers: [{provider}]"));
+    };
+    declare("{}");
+    refused(&site, "apply -f corp.yaml", "allow_vendor_hosts=true");
+    assert_ne!(
+        run(&site, "provider update corp --config base_url=").code,
+        Some(0)
+    );
+    assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
+
+    declare("{allow_vendor_hosts: 'true'}");
+    let diff = run(&site, "diff -f corp.yaml").out;
+    assert!(
+        diff.contains("config.allow_vendor_hosts: (none) -> true (widens access)"),
+        "{diff}"
+    );
+    done(&site, "apply -f corp.yaml");
+    assert!(vendor_gets(&site, "OPENAI_API_KEY"));
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pruning_all_routes_to_a_gateway_does_not_release_its_key() {
+    let site = site_with_provider("").await;
+    let route = |name| format!("{{name: {name}, provider: corp, model: m, url: '{GATEWAY}'}}");
+    site.write(
+        "routes.yaml",
+        &format!("routes: [{}, {}]", route("a"), route("b")),
+    );
+    done(&site, "apply -f routes.yaml --set team");
+
+    site.write("routes.yaml", "routes: []");
+    let pruned = done(&site, "apply -f routes.yaml --set team --prune");
+    assert!(pruned.out.contains("2 deleted"), "{pruned:#?}");
+    assert!(!vendor_gets(&site, "OPENAI_API_KEY"));
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn diff_marks_new_objects_that_reach_a_stored_credential() {
+    let site = site_with_provider("--label team=sales").await;
+    let profile = "profiles: [{id: openai, credentials: [{name: key, env_vars: [OPENAI_API_KEY]}], \
+                   endpoints: [{host: other.example, port: 443}]}]";
+
+    for (declaration, marked) in [
+        ("clients: [{name: app, providers: [corp]}]", Some("corp")),
+        (
+            "clients: [{name: app, labels: {team: sales}}]",
+            Some("sales"),
+        ),
+        ("clients: [{name: app, agent: true}]", Some("true")),
+        ("sandboxes: [{name: new, providers: [corp]}]", Some("corp")),
+        (
+            "routes: [{provider: corp, model: m, url: 'https://other.example'}]",
+            Some("other.example"),
+        ),
+        (profile, Some("other.example:443")),
+        ("sandboxes: [{name: new}]", None),
+        ("routes: [{provider: corp, model: m}]", None),
+    ] {
+        site.write("new.yaml", declaration);
+        let diff = run(&site, "diff -f new.yaml");
+        assert!(diff.out.contains("1 to create"), "{declaration}: {diff:#?}");
+
+        let line = diff
+            .out
+            .lines()
+            .find(|line| line.ends_with("(widens access)"));
+        assert_eq!(line.is_some(), marked.is_some(), "{declaration}: {diff:#?}");
+        assert!(
+            line.unwrap_or_default()
+                .contains(marked.unwrap_or_default()),
+            "{declaration}: {diff:#?}"
+        );
+    }
+    site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_credential_that_a_route_uses_cannot_be_removed() {
+    let site = site_with_provider("--credential SUBSCRIPTION_KEY=second").await;
+    let set = format!("inference set --provider corp --model m --url {GATEWAY}");
+    done(
+        &site,
+        &format!("{set} --header X-Subscription={{SUBSCRIPTION_KEY}}"),
+    );
+
+    for key in ["SUBSCRIPTION_KEY", "OPENAI_API_KEY"] {
+        refused(
+            &site,
+            &format!("provider update corp --remove-credential {key}"),
+            "route inference.local uses",
+        );
+    }
+
+    done(&site, &set);
+    done(
+        &site,
+        "provider update corp --remove-credential SUBSCRIPTION_KEY",
+    );
+    site.stop().await;
+}
