@@ -85,7 +85,7 @@ def test_many_users_at_once_open_a_bounded_number_of_connections(replicas, make,
 
 def test_users_share_one_tls_context():
     first, second = (evermint.TokenSource("crm", user=user, gateways="https://127.0.0.1:1") for user in "ab")
-    assert first._tls is second._tls
+    assert first._tls.context() is second._tls.context()
 
 
 def test_users_of_a_slow_connector_do_not_hold_up_other_providers(replicas, make, monkeypatch):

@@ -227,6 +227,25 @@ def test_the_certificate_of_a_replica_is_verified_and_the_client_shows_its_own(r
     replica.stop()
 
 
+def test_a_source_follows_the_file_of_its_authority(read, tmp_path):
+    request = "req -x509 -newkey ed25519 -nodes -subj /CN=test -addext subjectAltName=IP:127.0.0.1"
+    trusted, pem, key = tmp_path / "trusted.pem", tmp_path / "own.pem", tmp_path / "own.key"
+    for file in (trusted, pem):
+        subprocess.run(["openssl", *request.split(), "-out", file, "-keyout", key], check=True, capture_output=True)
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    tls.load_cert_chain(pem, key)
+    replica = Replica(tls)
+    source = evermint.TokenSource("crm", gateways=replica.url, tls_ca=trusted, timeout=2)
+
+    trusted.write_text("half written")
+    with pytest.raises(evermint.UnavailableError, match="CERTIFICATE_VERIFY_FAILED"):
+        read(source)
+
+    trusted.write_text(pem.read_text())
+    assert read(source) == "live-1"
+    replica.stop()
+
+
 def test_no_secret_is_in_a_repr_a_log_or_an_error(make, caplog):
     caplog.set_level("DEBUG")
     source = make(client_id="id", client_secret="hunter2")

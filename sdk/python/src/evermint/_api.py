@@ -1,14 +1,13 @@
 """Requests to the cluster's JSON API, with failover between replicas."""
 
 import logging
-import ssl
 import time
 from dataclasses import dataclass
 from typing import Any
 
 import httpx
 
-from ._config import Login
+from ._config import Login, Tls
 from ._errors import RefusedError, UnavailableError
 from ._shared import Replicas
 
@@ -25,7 +24,7 @@ ROUND_PAUSE = 0.25
 class Api:
     replicas: Replicas
     login: Login
-    tls: ssl.SSLContext
+    tls: Tls
     workspace: str
     timeout: float
 
@@ -61,7 +60,7 @@ class Api:
             json=None if body is None else body | workspace,
             headers=self.login.headers(),
             timeout=httpx.Timeout(timeout, connect=min(timeout, CONNECT_TIMEOUT)),
-            verify=self.tls,
+            verify=self.tls.context(),
             trust_env=False,
         )
 

@@ -1,6 +1,7 @@
 """Replicas, logins and TLS, from arguments or from the variables of the `evermint` command."""
 
 import base64
+import contextlib
 import functools
 import ipaddress
 import os
@@ -61,14 +62,27 @@ def name(what: str, text: str) -> str:
     return text
 
 
-def tls(urls: list[str], ca: File | None, certificate: File | None, key: File | None) -> ssl.SSLContext:
-    ca = ca or variable("TLS_CA")
-    if certificate is None:
-        certificate, key = variable("CLIENT_CERT"), key or variable("CLIENT_KEY")
-    needs_roots = bool(ca) or any(url.lower().startswith("https:") for url in urls)
-    files = [os.fspath(file) if file else None for file in (ca, certificate, key)]
-    roots = [os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR")]
-    return _context(needs_roots, *files, tuple(_version(file) for file in files + roots))
+class Tls:
+    """The authority and the client's certificate. Their files are checked for each request, so they may change."""
+
+    def __init__(self, urls: list[str], ca: File | None, certificate: File | None, key: File | None) -> None:
+        ca = ca or variable("TLS_CA")
+        if certificate is None:
+            certificate, key = variable("CLIENT_CERT"), key or variable("CLIENT_KEY")
+
+        self._needs_roots = bool(ca) or any(url.lower().startswith("https:") for url in urls)
+        self._files = [os.fspath(file) if file else None for file in (ca, certificate, key)]
+        self._context = self._load()
+
+    def context(self) -> ssl.SSLContext:
+        # A file may be half written, or a certificate may be replaced before its key.
+        with contextlib.suppress(ConfigurationError):
+            self._context = self._load()
+        return self._context
+
+    def _load(self) -> ssl.SSLContext:
+        roots = [os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR")]
+        return _context(self._needs_roots, *self._files, tuple(_version(file) for file in self._files + roots))
 
 
 def _version(file: File | None) -> tuple[int, ...]:

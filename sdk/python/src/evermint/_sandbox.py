@@ -111,7 +111,7 @@ class Sandbox:
         self._api = Api(
             replicas=_shared.replicas(tuple(urls)),
             login=_config.Login(None, None, None, token, token_file),
-            tls=_config.tls(urls, tls_ca, client_cert, client_key),
+            tls=_config.Tls(urls, tls_ca, client_cert, client_key),
             workspace=workspace or _config.variable("WORKSPACE") or "default",
             timeout=timeout,
         )

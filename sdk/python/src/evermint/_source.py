@@ -77,7 +77,7 @@ class TokenSource:
             login=login,
             cache=self._cache,
         )
-        self._tls = _config.tls(urls, tls_ca, client_cert, client_key)
+        self._tls = _config.Tls(urls, tls_ca, client_cert, client_key)
         self._timeout = timeout
         self._checking = _shared.ProcessLock()
         self._last_check = -math.inf
@@ -170,7 +170,7 @@ class TokenSource:
 
     # Proxies of the environment are ignored: one that inspects TLS, or gets plain HTTP, would see the login.
     def _run(self, read: Read) -> Token:
-        with httpx.Client(verify=self._tls, trust_env=False) as client:
+        with httpx.Client(verify=self._tls.context(), trust_env=False) as client:
             while True:
                 answer: httpx.Response | httpx.RequestError
                 try:
@@ -187,7 +187,7 @@ class TokenSource:
 
     async def _async_run(self, read: Read, slot: AbstractAsyncContextManager[None]) -> Token:
         while True:
-            async with slot, httpx.AsyncClient(verify=self._tls, trust_env=False) as client:
+            async with slot, httpx.AsyncClient(verify=self._tls.context(), trust_env=False) as client:
                 answer: httpx.Response | httpx.RequestError
                 try:
                     answer = await client.send(read.request())
