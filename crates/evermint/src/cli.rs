@@ -19,8 +19,9 @@ use evermint_dev as dev;
 use evermint_process::exit;
 use evermint_server::{serve, settings};
 
-use crate::host::connector::ConnectorCommand;
-use crate::host::{cluster, doctor, keygen, personal, support_bundle};
+use crate::host::connector::{self as host_connector, ConnectorCommand};
+use crate::host::replica_options::showing;
+use crate::host::{cluster, doctor, keygen, personal, recovery, support_bundle};
 use crate::{brief_help, completions, man};
 
 const EXAMPLES: &str = "\
@@ -103,7 +104,7 @@ enum TopCommand {
     Webhook(evermint_cli::webhook::WebhookCommand),
     /// Show the cluster, change its members and settings, back it up.
     #[command(subcommand)]
-    Cluster(cluster::ClusterCommand),
+    Cluster(Box<cluster::ClusterCommand>),
     /// Show the keys that encrypt secrets, and rotate them.
     #[command(subcommand)]
     Keys(keys::KeysCommand),
@@ -144,11 +145,6 @@ fn for_kubeconfig(command: clap::Command) -> clap::Command {
 
 /// The whole command line, with the default of every setting in its help.
 pub fn command() -> clap::Command {
-    let hidden = |arg: clap::Arg| {
-        let is_setting = settings::NAMES.contains(&arg.get_id().as_str());
-        let is_hidden = is_setting || arg.is_hide_set();
-        settings::describe(arg).hide(is_hidden)
-    };
     let agent_variables =
         |command: clap::Command| command.mut_args(|arg| with_variable(arg, "EVERMINT_AGENT_"));
     Cli::command()
@@ -159,8 +155,17 @@ pub fn command() -> clap::Command {
                 install.mut_subcommand("kubectl", for_kubeconfig)
             }),
             "serve" => command.mut_args(settings::describe),
-            "up" => command.mut_args(hidden).mut_args(personal::adjust_help),
-            "doctor" | "support-bundle" => command.mut_args(hidden),
+            "up" => showing(command, &[]).mut_args(personal::adjust_help),
+            "doctor" | "support-bundle" => showing(command, &[]),
+            "cluster" => command.mut_subcommands(|command| match command.get_name() {
+                "init" => showing(command, &recovery::INIT_SETTINGS),
+                "restore" | "recover" => showing(command, &recovery::RESTORE_SETTINGS),
+                _ => command,
+            }),
+            "connector" => command.mut_subcommands(|command| match command.get_name() {
+                "export" => showing(command, &host_connector::EXPORT_SETTINGS),
+                _ => command,
+            }),
             _ => command,
         })
 }

@@ -39,7 +39,7 @@ pub use network::peer_status::{BackupStatus, ReplicaStatus};
 pub use node::Node;
 pub use restore::backup::{BackupError, backup, read_backup};
 pub use restore::migration::{Migrated, migrate};
-pub use restore::new_cluster::{Recovered, init, recover, restore};
+pub use restore::new_cluster::{Recovered, Survivor, init, restore};
 pub use status::{LogStatus, RaftRole, Status};
 pub use storage::durable::{Damage, SyncPolicy};
 pub use storage::format::check_format;

@@ -3,11 +3,14 @@
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use evermint_core::apply::Restarted;
+use evermint_core::state::State;
 use evermint_process::exit::{advised, usage};
-use evermint_replica::{Error, Migrated, Node, Recovered};
+use evermint_replica::{Error, Migrated, Node, Recovered, Survivor};
+use evermint_seal::Keyring;
 
 use crate::settings::Settings;
 use crate::wire::{JOURNAL, config, explain, keys};
@@ -25,33 +28,57 @@ pub async fn init(settings: &Settings) -> Result<()> {
         .map_err(|error| explain(error, settings))
 }
 
-/// Creates the configured data directory as a new cluster with the state of a backup.
+/// Reads a whole backup, and loads its data keys into `keyring`. Writes nothing.
+///
+/// # Errors
+/// If the backup is damaged, or if a key-encryption key is missing for the file or for the secrets in it.
+pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
+    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
+    let keyring = Arc::clone(keyring);
+    let reading = tokio::task::spawn_blocking(move || -> Result<State> {
+        let state = evermint_replica::read_backup(BufReader::new(file), &keyring)?;
+
+        // While the key-encryption key is being replaced, the secrets can need another one than the file.
+        keyring.follow(&state)?;
+        Ok(state)
+    });
+    reading.await?.with_context(|| path.display().to_string())
+}
+
+/// Creates the configured data directory as a new cluster with the state of a backup. Writes nothing unless the
+/// backup is intact and the key is right.
 ///
 /// # Errors
 /// Errors of the backup, the key or the directory.
 pub async fn restore(settings: &Settings, backup: &Path) -> Result<Restarted> {
     let keyring = keys::keyring(settings).await?;
     let node = config::node(settings, &keyring, settings.api_listen)?;
-    let file = File::open(backup).with_context(|| format!("cannot open {}", backup.display()))?;
-    let reading = tokio::task::spawn_blocking(move || {
-        evermint_replica::read_backup(BufReader::new(file), &keyring)
-    });
-    let state = reading
-        .await?
-        .with_context(|| backup.display().to_string())?;
+    let state = read_backup(backup, &keyring).await?;
+
     create_journal(settings)?;
     evermint_replica::restore(&node, state)
         .await
         .map_err(|error| explain(error, settings))
 }
 
-/// Creates the configured data directory as a new cluster from that of a remaining replica.
+/// Creates the configured data directory as a new cluster from that of a remaining replica. Leaves nothing behind
+/// unless that directory is readable and the key is right.
 ///
 /// # Errors
-/// Errors of either directory.
+/// Errors of the key or of either directory.
 pub async fn recover(settings: &Settings, survivor: &Path) -> Result<Recovered> {
     let keyring = keys::keyring(settings).await?;
     let node = config::node(settings, &keyring, settings.api_listen)?;
+    let explained = |error| explain_recovery(error, settings, survivor);
+    require_new(&settings.data_dir)?;
+    let intact = Survivor::read(&node, survivor).await.map_err(explained)?;
+
+    copy_journal(survivor, settings)?;
+    intact.recover(&node).await.map_err(explained)
+}
+
+/// Gives the new data directory the mint journal of the remaining replica.
+fn copy_journal(survivor: &Path, settings: &Settings) -> Result<()> {
     let from = survivor.join(JOURNAL);
     let context = || format!("cannot copy the mint journal {}", from.display());
     let files = from
@@ -69,9 +96,7 @@ pub async fn recover(settings: &Settings, survivor: &Path) -> Result<Recovered> 
     }
     File::open(&to)
         .and_then(|dir| dir.sync_all())
-        .with_context(context)?;
-    let recovered = evermint_replica::recover(&node, survivor).await;
-    recovered.map_err(|error| explain_recovery(error, settings, survivor))
+        .with_context(context)
 }
 
 /// Adds a remedy to an error of `recover`, which uses two directories.
@@ -105,14 +130,18 @@ pub async fn migrate(settings: &Settings, directories: &[PathBuf]) -> Result<Mig
 
 /// Creates an empty mint journal in a new data directory. Another replica's journal is never changed.
 fn create_journal(settings: &Settings) -> Result<PathBuf> {
-    let data_dir = &settings.data_dir;
-    if !Node::is_new(data_dir) {
-        let dir = data_dir.display();
-        return Err(usage(format!(
-            "{dir} was used before: give a new directory"
-        )));
-    }
-    let journal = data_dir.join(JOURNAL);
+    require_new(&settings.data_dir)?;
+    let journal = settings.data_dir.join(JOURNAL);
     evermint_actors::Journal::create(&journal)?;
     Ok(journal)
+}
+
+fn require_new(data_dir: &Path) -> Result<()> {
+    if Node::is_new(data_dir) {
+        return Ok(());
+    }
+    let dir = data_dir.display();
+    Err(usage(format!(
+        "{dir} was used before: give a new directory"
+    )))
 }

@@ -9,23 +9,23 @@ use super::recovery::{self, InitArgs, RecoverArgs, RestoreArgs};
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
     /// Create a new cluster of one replica, in an empty data directory. Needed once, before the first `serve`.
-    Init(InitArgs),
+    Init(Box<InitArgs>),
     #[command(flatten)]
     Running(evermint_cli::cluster::ClusterCommand),
     /// Create a new cluster of one replica from a backup, if the old cluster is lost.
-    Restore(RestoreArgs),
+    Restore(Box<RestoreArgs>),
     /// Create a new cluster of one replica from one data directory, if the majority of the replicas is lost
     /// permanently.
-    Recover(RecoverArgs),
+    Recover(Box<RecoverArgs>),
 }
 
 impl ClusterCommand {
     pub async fn run(self, client: &ClientArgs) -> Result<()> {
         match self {
             Self::Running(command) => command.run(client).await,
-            Self::Init(args) => recovery::init(args, client.output).await,
-            Self::Restore(args) => recovery::restore(args, client.output).await,
-            Self::Recover(args) => recovery::recover(args, client.output).await,
+            Self::Init(args) => recovery::init(*args, client.output).await,
+            Self::Restore(args) => recovery::restore(*args, client.output).await,
+            Self::Recover(args) => recovery::recover(*args, client.output).await,
         }
     }
 }

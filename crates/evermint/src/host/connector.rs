@@ -1,7 +1,6 @@
 //! `evermint connector …`: adds `export`, which reads a backup, to the commands that call a cluster.
 
-use std::fs::File;
-use std::io::{BufReader, BufWriter, Write as _};
+use std::io::{BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -18,8 +17,21 @@ use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_report::page::absolute;
 use evermint_seal::{Context, Keyring};
-use evermint_server::settings::{Layer, Settings};
+use evermint_server::serve::ServeArgs;
+use evermint_server::{new_cluster, wire};
 use serde::Serialize;
+
+/// The settings in the help of `export`.
+pub(crate) const EXPORT_SETTINGS: [(&str, &str); 2] = [
+    (
+        "kek_file",
+        "File with the key-encryption key of the cluster",
+    ),
+    (
+        "config",
+        "The configuration file of a replica, for a key from another source",
+    ),
+];
 
 #[derive(Debug, Subcommand)]
 pub enum ConnectorCommand {
@@ -27,7 +39,7 @@ pub enum ConnectorCommand {
     Running(evermint_cli::connector::ConnectorCommand),
     /// Export all users' grants from a backup, in the format of `import`. Needs the key-encryption key, but no
     /// running cluster.
-    Export(ExportArgs),
+    Export(Box<ExportArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -37,15 +49,11 @@ pub struct ExportArgs {
     /// A backup file from `evermint cluster backup`.
     #[arg(long, value_name = "FILE")]
     backup: PathBuf,
-    /// File with the key-encryption key of the cluster.
-    #[arg(long, env = "EVERMINT_KEK_FILE", value_name = "FILE")]
-    kek_file: Option<PathBuf>,
-    /// The configuration file of a replica, for a key from another source.
-    #[arg(long, env = "EVERMINT_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
     /// File to write, readable by its owner only. An existing file is never replaced.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
+    #[command(flatten)]
+    replica: ServeArgs,
 }
 
 #[derive(Default, Serialize)]
@@ -61,7 +69,7 @@ impl ConnectorCommand {
     pub async fn run(self, client: &ClientArgs) -> Result<ExitCode> {
         match self {
             Self::Running(command) => command.run(&ClientContext::new(client)?).await,
-            Self::Export(args) => export(args, client).await.map(|()| ExitCode::SUCCESS),
+            Self::Export(args) => export(*args, client).await.map(|()| ExitCode::SUCCESS),
         }
     }
 }
@@ -73,13 +81,8 @@ async fn export(args: ExportArgs, client: &ClientArgs) -> Result<()> {
             "--out has to name a new file, and {out} does not"
         )));
     }
-    let mut settings = Settings::load(Layer::default(), args.config.as_deref())?;
-    settings.kek_file = args.kek_file.or(settings.kek_file);
-    let keyring = evermint_server::wire::check_key(&settings).await?;
-    let unreadable = || format!("cannot read {}", args.backup.display());
-    let file = BufReader::new(File::open(&args.backup).with_context(unreadable)?);
-    let state = evermint_replica::read_backup(file, &keyring).with_context(unreadable)?;
-    keyring.load(state.data_keys.iter().map(|(id, key)| (*id, key.as_ref())))?;
+    let keyring = wire::check_key(&args.replica.settings()?).await?;
+    let state = new_cluster::read_backup(&args.backup, &keyring).await?;
 
     let name = |c: &Provider| format!("{}/{}", c.workspace, c.name);
     let wanted = format!("{}/{}", client.workspace, args.connector);

@@ -6,4 +6,5 @@ pub mod doctor;
 pub mod keygen;
 pub mod personal;
 pub mod recovery;
+pub mod replica_options;
 pub mod support_bundle;

@@ -8,36 +8,55 @@ use evermint_cli::common::out::OutputFormat;
 use evermint_core::apply::Restarted;
 use evermint_process::exit::usage;
 use evermint_process::stdio::note;
-use evermint_report::page::{Cell, Tone};
+use evermint_report::page::{Cell, Tone, absolute};
 use evermint_report::words::counted;
-use evermint_server::new_cluster;
-use evermint_server::settings::{Layer, Settings};
+use evermint_server::serve::ServeArgs;
+use evermint_server::settings::Settings;
+use evermint_server::{new_cluster, wire};
 use serde_json::json;
 
 use super::keygen::NewSecrets;
 
+/// The settings in the help of `init`.
+pub(crate) const INIT_SETTINGS: [(&str, &str); 2] = [
+    ("config", "The configuration file of the replica"),
+    ("data_dir", "Its data directory, which must be new or empty"),
+];
+
+/// The settings in the help of `restore` and `recover`.
+pub(crate) const RESTORE_SETTINGS: [(&str, &str); 3] = [
+    (
+        "config",
+        "The configuration file of the replica. All other options and variables of `serve` apply too",
+    ),
+    ("data_dir", "Its new data directory"),
+    (
+        "kek_file",
+        "File with the key-encryption key of the cluster",
+    ),
+];
+
 #[derive(Args, Debug)]
 pub struct InitArgs {
-    /// The configuration file of the replica.
-    #[arg(long, env = "EVERMINT_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Its data directory, which must be new or empty.
-    #[arg(long, env = "EVERMINT_DATA_DIR", value_name = "DIR")]
-    data_dir: Option<PathBuf>,
     /// Also create a key-encryption key in this new file, as `evermint keygen` does.
     #[arg(long, value_name = "FILE")]
     kek_out: Option<PathBuf>,
     /// Also create an admin token in this new file, for --admin-token-file.
     #[arg(long, value_name = "FILE")]
     admin_token_out: Option<PathBuf>,
+    #[command(flatten)]
+    replica: ServeArgs,
 }
 
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
     /// The backup file.
     backup: PathBuf,
+    /// Only check that the backup is intact and that the key decrypts it. Writes nothing.
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
-    replica: ReplicaArgs,
+    replica: ServeArgs,
 }
 
 #[derive(Args, Debug)]
@@ -49,43 +68,12 @@ pub struct RecoverArgs {
     #[arg(value_name = "OTHER")]
     others: Vec<PathBuf>,
     #[command(flatten)]
-    replica: ReplicaArgs,
-}
-
-/// The first replica of the new cluster, with the options of `serve`.
-#[derive(Args, Debug)]
-struct ReplicaArgs {
-    /// The configuration file of the replica.
-    #[arg(long, env = "EVERMINT_CONFIG", value_name = "FILE")]
-    config: Option<PathBuf>,
-    /// Its new data directory.
-    #[arg(long, env = "EVERMINT_DATA_DIR", value_name = "DIR")]
-    data_dir: Option<PathBuf>,
-    /// File with the key-encryption key of the cluster.
-    #[arg(long, env = "EVERMINT_KEK_FILE", value_name = "FILE")]
-    kek_file: Option<PathBuf>,
-}
-
-/// Reads the settings of a replica, with another data directory.
-fn settings(config: Option<&Path>, data_dir: Option<PathBuf>) -> Result<Settings> {
-    let mut settings = Settings::load(Layer::default(), config)?;
-    if let Some(data_dir) = data_dir {
-        settings.data_dir = data_dir;
-    }
-    Ok(settings)
-}
-
-impl ReplicaArgs {
-    fn settings(self) -> Result<Settings> {
-        let mut settings = settings(self.config.as_deref(), self.data_dir)?;
-        settings.kek_file = self.kek_file.or(settings.kek_file);
-        Ok(settings)
-    }
+    replica: ServeArgs,
 }
 
 /// Creates a new, empty cluster.
 pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
-    let settings = settings(args.config.as_deref(), args.data_dir)?;
+    let settings = args.replica.settings()?;
     let mut secrets = NewSecrets::default();
     for path in args.kek_out.iter().chain(&args.admin_token_out) {
         secrets.create(path)?;
@@ -109,8 +97,29 @@ pub(crate) async fn init(args: InitArgs, out: OutputFormat) -> Result<()> {
 /// Creates a new cluster from a backup.
 pub(crate) async fn restore(args: RestoreArgs, out: OutputFormat) -> Result<()> {
     let settings = args.replica.settings()?;
+    if args.dry_run {
+        return verify(&settings, &args.backup, out).await;
+    }
+
     let restarted = new_cluster::restore(&settings, &args.backup).await?;
     show(&settings, &restarted, out)
+}
+
+/// Reads a backup as a restore would, and says what it contains.
+async fn verify(settings: &Settings, backup: &Path, out: OutputFormat) -> Result<()> {
+    let keyring = wire::check_key(settings).await?;
+    let state = new_cluster::read_backup(backup, &keyring).await?;
+
+    let written_at = state.date(state.meta.clock).0;
+    let credentials = state.credentials.len();
+    let text = format!(
+        "{} can be restored: it has {}, and its last write is from {}",
+        backup.display(),
+        counted(credentials, "credential", "credentials"),
+        absolute(written_at)
+    );
+    let result = json!({ "file": backup, "credentials": credentials, "last_write_ms": written_at });
+    out.show_as(&result, |page| page.line(text))
 }
 
 /// Creates a new cluster from one data directory.

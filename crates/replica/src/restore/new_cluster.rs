@@ -75,7 +75,7 @@ pub async fn restore(config: &Config, state: State) -> Result<Restarted, Error> 
     begin(config, state, None).await
 }
 
-/// The result of [`recover`].
+/// The result of [`Survivor::recover`].
 #[derive(Clone, Debug)]
 pub struct Recovered {
     /// The new cluster.
@@ -84,39 +84,72 @@ pub struct Recovered {
     pub missing: Vec<String>,
 }
 
-/// Creates the data directory of a new cluster from what is intact in that of a remaining replica, which does not change.
-///
-/// The replica keeps its id, so that its mint journal stays valid; the caller has to copy the journal.
-///
-/// # Errors
-/// Errors of either directory.
-pub async fn recover(config: &Config, survivor: &Path) -> Result<Recovered, Error> {
-    let identity = DiskIdentity::of(survivor)?;
-    let identity =
-        identity.ok_or_else(|| unusable(survivor, "is not the data directory of a replica"))?;
-    let member = identity.member.filter(|_| !identity.left);
-    let member = member.ok_or_else(|| unusable(survivor, "does not belong to a cluster yet"))?;
-    let copy = config.data_dir.join(COPY);
-    remove(&copy)?;
-    create_dir(&copy)?;
-    let read = intact_state(survivor, &copy, identity.installation).await;
-    remove(&copy)?;
-    let (state, mut missing) = read?;
-    if state.meta.settings.is_none() && !missing.is_empty() {
-        return Err(unusable(
-            survivor,
-            "has no intact copy of the state: use another replica's directory, or `evermint cluster restore` with a backup",
-        ));
+/// What is intact in the data directory of a remaining replica.
+#[derive(Debug)]
+pub struct Survivor {
+    replica: ReplicaId,
+    state: State,
+    missing: Vec<String>,
+}
+
+impl Survivor {
+    /// Reads the data directory `path`, which does not change, and checks that the configured key decrypts its data.
+    /// Needs room for a temporary copy in `config.data_dir`, and leaves nothing there.
+    ///
+    /// # Errors
+    /// Errors of either directory; [`Error::Config`] for a wrong key.
+    pub async fn read(config: &Config, path: &Path) -> Result<Self, Error> {
+        let identity = DiskIdentity::of(path)?;
+        let identity =
+            identity.ok_or_else(|| unusable(path, "is not the data directory of a replica"))?;
+        let member = identity.member.filter(|_| !identity.left);
+        let member = member.ok_or_else(|| unusable(path, "does not belong to a cluster yet"))?;
+
+        let existed = config.data_dir.exists();
+        let copy = config.data_dir.join(COPY);
+        remove(&copy)?;
+        create_dir(&copy)?;
+        let read = intact_state(path, &copy, identity.installation).await;
+        remove(&copy)?;
+        if !existed {
+            fs::remove_dir(&config.data_dir).map_err(Error::io("remove the temporary copy"))?;
+        }
+
+        let (state, mut missing) = read?;
+        if state.meta.settings.is_none() && !missing.is_empty() {
+            return Err(unusable(
+                path,
+                "has no intact copy of the state: use another replica's directory, or `evermint cluster restore` with a backup",
+            ));
+        }
+        config.keyring.follow(&state)?;
+
+        if path.join(LOST_DATA).exists() {
+            missing.push(
+                "this replica had lost data and had not caught up yet; if possible, recover from \
+                 another replica's directory"
+                    .to_owned(),
+            );
+        }
+        Ok(Self {
+            replica: member.replica,
+            state,
+            missing,
+        })
     }
-    if survivor.join(LOST_DATA).exists() {
-        missing.push(
-            "this replica had lost data and had not caught up yet; if possible, recover from \
-             another replica's directory"
-                .to_owned(),
-        );
+
+    /// Creates the data directory `config.data_dir` of a new cluster.
+    ///
+    /// The replica keeps its id, so that its mint journal stays valid; the caller has to copy the journal first.
+    ///
+    /// # Errors
+    /// [`Error::Config`] if the directory was used before.
+    pub async fn recover(self, config: &Config) -> Result<Recovered, Error> {
+        Ok(Recovered {
+            restarted: begin(config, self.state, Some(self.replica)).await?,
+            missing: self.missing,
+        })
     }
-    let restarted = begin(config, state, Some(member.replica)).await?;
-    Ok(Recovered { restarted, missing })
 }
 
 async fn intact_state(

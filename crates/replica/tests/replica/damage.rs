@@ -274,9 +274,9 @@ async fn recover_uses_the_entries_behind_a_damaged_one_and_says_what_is_missing(
     bytes[at] ^= 1;
     fs::write(segment, bytes).unwrap();
     damage(&home).await;
-    let recovered = evermint_replica::recover(&new.config(), home.dir.path())
-        .await
-        .unwrap();
+    let config = new.config();
+    let survivor = evermint_replica::Survivor::read(&config, home.dir.path()).await;
+    let recovered = survivor.unwrap().recover(&config).await.unwrap();
     assert!(
         recovered.missing[0].contains(": 1 entries"),
         "{recovered:?}"

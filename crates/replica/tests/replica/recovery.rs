@@ -2,7 +2,7 @@
 
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
-use evermint_replica::{Config, Error, Node, RaftRole, recover, restore};
+use evermint_replica::{Config, Error, Node, RaftRole, Survivor, restore};
 
 use crate::support::*;
 
@@ -91,7 +91,9 @@ async fn one_data_directory_is_enough_to_go_on() {
     }
     all_equal(old.iter().map(|(_, node)| node)).await;
     let (old, home) = lost(old).await;
-    let recovered = recover(&home.config(), old[0].dir.path()).await.unwrap();
+    let config = home.config();
+    let survivor = Survivor::read(&config, old[0].dir.path()).await.unwrap();
+    let recovered = survivor.recover(&config).await.unwrap();
     assert_eq!(
         recovered.restarted.replica,
         ReplicaId(1),
@@ -105,6 +107,6 @@ async fn one_data_directory_is_enough_to_go_on() {
 async fn only_the_data_directory_of_a_replica_can_be_recovered() {
     let (empty, home) = (tempfile::tempdir().unwrap(), Home::new());
     let config = Config { ..home.config() };
-    let error = recover(&config, empty.path()).await.unwrap_err();
+    let error = Survivor::read(&config, empty.path()).await.unwrap_err();
     assert!(matches!(error, Error::Config(_)), "{error}");
 }

@@ -51,7 +51,7 @@ pub struct Migrated {
 /// cluster of release 0.1.0. They do not change.
 ///
 /// With the directories of all replicas, the newest state and every journal are known, and all refreshes continue.
-/// Otherwise, single-use refresh tokens wait for an operator, as after [`recover`](crate::recover).
+/// Otherwise, single-use refresh tokens wait for an operator, as after [`Survivor::recover`](crate::Survivor::recover).
 ///
 /// # Errors
 /// [`Error::InUse`] if one of the replicas runs, [`Error::Config`] for directories that do not belong together or a wrong
