@@ -1,6 +1,7 @@
 //! `evermint support-bundle`
 
 use std::fs::File;
+use std::io::{self, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use evermint_cli::common::context::ClientContext;
 use evermint_cli::common::queries;
 use evermint_cli::keys;
 use evermint_cli::refresh::refresh_status::{self, RefreshQuery};
+use evermint_process::exit::usage;
 use evermint_process::stdio;
 use evermint_proto::v1;
 use evermint_report::page::wall_ms;
@@ -28,7 +30,8 @@ hosts, providers and people.
 
 Examples:
   evermint support-bundle --out evermint-support.tar.gz
-  evermint support-bundle --out evermint-support.tar.gz --config /etc/evermint/evermint.toml";
+  evermint support-bundle --out evermint-support.tar.gz --config /etc/evermint/evermint.toml
+  kubectl exec evermint-0 -- evermint support-bundle --out - > evermint-support.tar.gz";
 
 /// Number of audit records in the archive.
 const AUDIT: u32 = 1_000;
@@ -38,7 +41,7 @@ const METRICS: Duration = Duration::from_secs(5);
 #[derive(clap::Args, Debug)]
 #[group(skip)]
 pub struct SupportBundleArgs {
-    /// The archive to write, which must not exist.
+    /// The archive to write, which must not exist; - for standard output.
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -46,7 +49,7 @@ pub struct SupportBundleArgs {
 }
 
 /// A tar archive. A part that cannot be read is replaced by its error.
-struct Archive(tar::Builder<GzEncoder<File>>);
+struct Archive(tar::Builder<GzEncoder<Vec<u8>>>);
 
 impl Archive {
     fn add(&mut self, name: &str, content: &[u8]) -> Result<()> {
@@ -70,9 +73,30 @@ impl Archive {
 
 impl SupportBundleArgs {
     pub async fn run(self, client: &ClientContext) -> Result<()> {
-        let cannot = || format!("cannot write {}", self.out.display());
-        let file = File::create_new(&self.out).with_context(cannot)?;
-        let encoder = GzEncoder::new(file, Compression::default());
+        let out = self.out.clone();
+        if out.as_os_str() == "-" {
+            if io::stdout().is_terminal() {
+                return Err(usage(
+                    "the archive is binary data: redirect standard output, or give --out FILE",
+                ));
+            }
+            let archive = Box::pin(self.collect(client)).await?;
+            let mut stdout = io::stdout();
+            let written = stdout.write_all(&archive).and_then(|()| stdout.flush());
+            return written.context("cannot write the archive");
+        }
+
+        let cannot = || format!("cannot write {}", out.display());
+        let mut file = File::create_new(&out).with_context(cannot)?;
+        let archive = Box::pin(self.collect(client)).await?;
+        let written = file.write_all(&archive).and_then(|()| file.sync_all());
+        written.with_context(cannot)?;
+        stdio::write(&format!("support bundle written to {}\n", out.display()))
+    }
+
+    /// Returns the compressed archive.
+    async fn collect(self, client: &ClientContext) -> Result<Vec<u8>> {
+        let encoder = GzEncoder::new(Vec::new(), Compression::default());
         let mut archive = Archive(tar::Builder::new(encoder));
         let settings = self.serve.settings();
         let metrics = match &settings {
@@ -97,12 +121,8 @@ impl SupportBundleArgs {
             Ok(text) => archive.add("metrics.txt", text.as_bytes())?,
             Err(error) => archive.add("metrics.txt", format!("# {error:#}\n").as_bytes())?,
         }
-        let file = archive.0.into_inner().and_then(GzEncoder::finish);
-        file.and_then(|file| file.sync_all()).with_context(cannot)?;
-        stdio::write(&format!(
-            "support bundle written to {}\n",
-            self.out.display()
-        ))
+        let compressed = archive.0.into_inner().and_then(GzEncoder::finish);
+        compressed.context("cannot write the archive")
     }
 }
 

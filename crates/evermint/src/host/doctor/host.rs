@@ -1,4 +1,4 @@
-//! Checks of a replica's host: settings, disk, certificates and peers.
+//! Checks of a replica's host: settings, disk, backup directory, certificates and peers.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -23,6 +23,7 @@ pub(super) async fn check(settings: &Settings, findings: &mut CheckResults) {
         Err(error) => findings.error("configuration", &error, "correct the settings"),
     }
     disk(settings, findings);
+    backup_directory(settings, findings);
     for path in [
         &settings.api_tls_cert,
         &settings.api_client_ca,
@@ -88,6 +89,23 @@ fn disk(settings: &Settings, findings: &mut CheckResults) {
             "make sure that the disk has free space, and that this user may write to the data \
              directory",
         ),
+    }
+}
+
+/// A running replica reports only on the settings with which it started, and these may be newer.
+fn backup_directory(settings: &Settings, findings: &mut CheckResults) {
+    let Some(dir) = &settings.backup_directory else {
+        return;
+    };
+    let shown = dir.display();
+    if dir.is_dir() {
+        findings.ok("backups", format!("scheduled backups go to {shown}"));
+    } else {
+        findings.problem(
+            "backups",
+            format!("no backup can be made, because there is no directory {shown}"),
+            "create or mount it; on Kubernetes, delete the pod, so that it gets its backup volume",
+        );
     }
 }
 

@@ -99,7 +99,7 @@ fn has_key(settings: &Settings) -> bool {
 
 /// Only `agent run --isolate` needs this, so a failure is a warning.
 fn check_isolation(findings: &mut CheckResults) {
-    match evermint_agent::check_isolation() {
+    match evermint_isolation::check_isolation() {
         Ok(()) => findings.ok("isolation", "`agent run --isolate` works on this machine"),
         Err(unavailable) => findings.warning(
             "isolation",

@@ -45,7 +45,13 @@ pub(super) async fn check(
 }
 
 async fn inspect(settings: &Settings) -> Result<Inspection> {
-    let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
+    if !settings.data_dir.exists() {
+        return Ok(Inspection::Unused);
+    }
+
+    // In a container, the data directory is often the only writable one.
+    let scratch = tempfile::tempdir().or_else(|_| tempfile::tempdir_in(&settings.data_dir));
+    let scratch = scratch.context("cannot create a temporary directory")?;
     Ok(evermint_replica::inspect(&settings.data_dir, scratch.path()).await?)
 }
 
