@@ -55,6 +55,10 @@ pub(crate) fn warnings(profile: &Profile) -> Vec<Finding> {
         let problem = "is not enforced: each program in the sandbox can use the credentials";
         findings.push(Finding::new(Severity::Warning, "binaries", problem));
     }
+    if value(&profile.carried, "files").is_some() {
+        let problem = "has no effect: only OpenShell writes these files into a sandbox";
+        findings.push(Finding::new(Severity::Warning, "files", problem));
+    }
     findings
 }
 

@@ -32,7 +32,7 @@ const POLICY: &[&str] = &[
 ];
 
 /// Fields of profiles that are passed on unchanged.
-const CARRIED: &[&str] = &["binaries"];
+const CARRIED: &[&str] = &["binaries", "files"];
 
 /// The strategy's name of an item of material, which can have another name in OpenShell's profiles.
 fn material_name(strategy: Strategy, name: &str) -> &str {
@@ -109,7 +109,18 @@ fn json(node: &YamlNode) -> serde_json::Value {
     }
 }
 
+/// Accepts fields of OpenShell's profiles that Evermint neither uses nor stores, with a warning.
+fn dropped(f: &mut Fields<'_>, names: &[&str]) {
+    for name in names {
+        if let Some(field) = f.take(name) {
+            let problem = "is ignored and not exported: only OpenShell uses it";
+            field.report(Severity::Warning, problem);
+        }
+    }
+}
+
 fn credential(f: &mut Fields<'_>) -> ProfileCredential {
+    dropped(f, &["stable_placeholder", "token_grant_owners"]);
     ProfileCredential {
         name: f.text("name"),
         description: f.text("description"),
@@ -332,6 +343,14 @@ fn format(f: &mut Fields<'_>) -> Format {
 }
 
 fn endpoint(f: &mut Fields<'_>) -> Endpoint {
+    dropped(
+        f,
+        &[
+            "credential_binding",
+            "provider_credentialed",
+            "token_grant_owner",
+        ],
+    );
     let mut ports: Vec<u16> = f.list("ports");
     let port: Option<u16> = f.number("port");
     if ports.is_empty() {
@@ -398,6 +417,7 @@ fn api(f: &mut Fields<'_>) -> Api {
 }
 
 fn token_grant(f: &mut Fields<'_>) -> TokenGrant {
+    dropped(f, &["grant_type", "subject_token", "requested_token_type"]);
     TokenGrant {
         token_endpoint: f.text("token_endpoint"),
         audience: f.text("audience"),

@@ -9,6 +9,7 @@ mod api;
 mod template;
 mod trust;
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use agents::{CodingAgent, McpServer};
@@ -208,6 +209,9 @@ impl IntegrateArgs {
         let port = url.port_or_known_default().unwrap_or_default().to_string();
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
         let mut text = template::fill(page, [gateway, host, &port, provider, &key, client_id]);
+        if host.parse::<IpAddr>().is_ok() {
+            text = text.replace("san_type: DNS", "san_type: IP_ADDRESS");
+        }
         // A replica on the same machine may have no TLS.
         if url.scheme() == "http"
             && let Some(tls) = text.find("\n    transport_socket:\n")

@@ -4,7 +4,7 @@ use crate::registration::Cloud;
 use crate::site::Site;
 
 /// Each profile with the warnings of its import.
-const PROFILES: [(&str, &[&str]); 4] = [
+const PROFILES: [(&str, &[&str]); 5] = [
     (
         "\
 id: os-github
@@ -102,6 +102,24 @@ endpoints:
   - {host: \"objectstorage.*.oraclecloud.com\", port: 443, credential_signing: oci}
 ",
         &["strategy is not supported"],
+    ),
+    // The fields are those of the protocol in the Python package openshell 0.1.11.
+    (
+        "\
+id: os-notes
+display_name: Notes
+credentials:
+  - {name: key, env_vars: [NOTES_KEY], auth_style: bearer, stable_placeholder: true}
+files:
+  - {path: notes.toml, content: colour = false, env_var: NOTES_CONFIG}
+endpoints:
+  - {host: notes.example.com, port: 443, credential_binding: {provider: notes}}
+",
+        &[
+            "stable_placeholder is ignored",
+            "files has no effect",
+            "credential_binding is ignored",
+        ],
     ),
 ];
 
