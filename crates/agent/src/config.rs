@@ -51,6 +51,8 @@ pub struct Config {
     pub plain_proxies: Proxies,
     /// Additional CA certificates for upstreams, in PEM.
     pub authorities: Vec<u8>,
+    /// The file that `authorities` were read from. New connections to upstreams follow its changes.
+    pub authorities_file: Option<PathBuf>,
     /// Limits of calls.
     pub limits: UpstreamLimits,
     /// Takes one span for each call, and drops spans while it is full. Without it, calls are not traced.
@@ -80,6 +82,7 @@ impl Default for Config {
             metrics: false,
             proxies: Proxies::default(),
             authorities: Vec::new(),
+            authorities_file: None,
             limits: UpstreamLimits::default(),
             spans: None,
             record_calls: true,

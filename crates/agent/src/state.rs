@@ -60,10 +60,12 @@ impl Common {
     /// `own` are the agent's listeners.
     pub(crate) fn new(config: &Config, own: &[SocketAddr], inner: Inner) -> Result<Self, Error> {
         let authorities = config.upstream_authorities()?;
+        let ca_file = config.authorities_file.as_deref();
+        let tls = crate::upstream::trust::client_config(&authorities, ca_file);
         let proxies = Arc::new(config.proxies.clone());
         Ok(Self {
             destinations: Destinations::new(config, own, inner)?,
-            connectors: Connectors::new(config.limits.connect, proxies, &authorities),
+            connectors: Connectors::new(config.limits.connect, proxies, tls),
             ca: Arc::new(Ca::open(
                 &config.state_dir,
                 config.ca_file.as_deref(),

@@ -11,6 +11,7 @@ use evermint_clock::SystemClock;
 use evermint_core::id::{Name, Workspace};
 use evermint_core::port::Clock;
 use evermint_core::secret::Secret;
+use evermint_tls::{ClientFiles, Files};
 use rustls::sign::CertifiedKey;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
@@ -50,6 +51,7 @@ pub struct Builder {
     sandbox_token: Option<InitialToken>,
     ca: Option<Certificate>,
     certificate: Option<Arc<CertifiedKey>>,
+    tls_files: ClientFiles,
     plaintext: bool,
     enforcement: Enforcement,
     max_staleness: Duration,
@@ -76,6 +78,7 @@ impl Default for Builder {
             sandbox_token: None,
             ca: None,
             certificate: None,
+            tls_files: ClientFiles::default(),
             plaintext: false,
             enforcement: Enforcement::Nothing,
             max_staleness: MAX_STALENESS,
@@ -165,6 +168,28 @@ impl Builder {
     /// is the CAs that the system trusts.
     pub fn ca_certificate(mut self, pem: impl AsRef<[u8]>) -> Self {
         self.ca = Some(Certificate::from_pem(pem));
+        self
+    }
+
+    /// Reads the CA certificates from this file for each new connection, so that the client survives a change of the
+    /// CA. [`ca_certificate`](Self::ca_certificate) applies while the file is unusable.
+    pub fn reload_ca_certificate(mut self, path: impl Into<PathBuf>) -> Self {
+        self.tls_files.ca = Some(path.into());
+        self
+    }
+
+    /// Reads a renewed [`client_certificate`](Self::client_certificate) and its key from these files for each new
+    /// connection.
+    pub fn reload_client_certificate(
+        mut self,
+        certificate: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        self.tls_files.identity = Some(Files {
+            certificate: certificate.into(),
+            key: key.into(),
+            ca: None,
+        });
         self
     }
 
@@ -290,6 +315,7 @@ impl Builder {
                 urls,
                 ca: self.ca,
                 certificate: self.certificate,
+                tls_files: self.tls_files,
                 source,
                 clock: self.clock,
                 timing: self.timing,
@@ -315,6 +341,7 @@ impl Builder {
             urls: self.check()?,
             ca: self.ca.clone(),
             certificate: self.certificate.clone(),
+            tls_files: self.tls_files.clone(),
             source: None,
             clock: Arc::clone(&self.clock),
             timing: self.timing.clone(),

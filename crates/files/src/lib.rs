@@ -8,6 +8,7 @@
 //! | text, a secret, a token | [`read_text`], [`read_secret`], [`read_token`] |
 //! | keys and certificates | [`read`], then [`PrivateKey::parse`], [`public_keys`] or [`certificates`] |
 //! | servers with a self-signed certificate | [`ListedServers`] |
+//! | TLS clients whose files change | [`reloading_authorities`], [`reloading_identity`] |
 
 mod certificate;
 mod container;
@@ -18,6 +19,7 @@ mod pem;
 mod private_key;
 mod problem;
 mod public_key;
+mod reloading;
 mod text;
 
 pub use certificate::{certificates, certificates_pem, is_ca, leaf_first, validity};
@@ -26,6 +28,7 @@ pub use listed_servers::ListedServers;
 pub use private_key::{KeyKind, PrivateKey};
 pub use problem::{Problem, shown};
 pub use public_key::public_keys;
+pub use reloading::{reloading_authorities, reloading_identity};
 pub use text::{
     CERTIFICATES_MAX, SECRET_MAX, TEXT_MAX, decode, read, read_from, read_secret, read_text,
     read_token, trim,

@@ -1,11 +1,13 @@
 //! TLS 1.3 configurations with the crypto provider aws-lc-rs.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use evermint_files::ListedServers;
+use evermint_files::{ListedServers, reloading_authorities, reloading_identity};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::CryptoProvider;
+use rustls::pki_types::CertificateDer;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -13,7 +15,7 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
-use crate::{ClientConfigs, Error};
+use crate::{ClientConfigs, Error, Files};
 
 /// ALPN protocol of gRPC.
 const H2: &[u8] = b"h2";
@@ -29,6 +31,15 @@ pub enum ClientAuth {
     Required(Arc<RootCertStore>),
     /// This verifier decides.
     Custom(Arc<dyn ClientCertVerifier>),
+}
+
+/// The files that a client's certificates were read from, and that it reads again for each new connection.
+#[derive(Clone, Debug, Default)]
+pub struct ClientFiles {
+    /// The CA certificates that verify servers.
+    pub ca: Option<PathBuf>,
+    /// The client certificate and its key.
+    pub identity: Option<Files>,
 }
 
 /// The crypto provider that all crates use.
@@ -95,23 +106,55 @@ pub fn trusting(
     pem: Option<&[u8]>,
     identity: Option<Arc<CertifiedKey>>,
 ) -> Result<ClientConfigs, Error> {
-    let mut roots = RootCertStore::empty();
+    following(pem, identity, &ClientFiles::default())
+}
+
+/// Like [`trusting`], but each new connection uses what `files` contain by then.
+///
+/// # Errors
+/// As [`trusting`].
+pub fn following(
+    pem: Option<&[u8]>,
+    identity: Option<Arc<CertifiedKey>>,
+    files: &ClientFiles,
+) -> Result<ClientConfigs, Error> {
     let listed = pem.map(evermint_files::certificates).transpose();
-    let listed = listed.map_err(unusable)?.unwrap_or_default();
+    let mut servers = verifier(listed.map_err(unusable)?)?;
+    if let Some(path) = files.ca.clone() {
+        let build = |listed| verifier(Some(listed)).map_err(|error| error.to_string());
+        servers = reloading_authorities(servers, vec![path], build);
+    }
+
+    let mut config = client_config(servers, identity.clone())?;
+    if let Some((first, files)) = identity.zip(files.identity.clone()) {
+        let paths = vec![files.certificate.clone(), files.key.clone()];
+        let load = move || Ok(files.read().map_err(|error| error.to_string())?.identity);
+        config.client_auth_cert_resolver = reloading_identity(first, paths, load);
+    }
+
+    // The receiver keeps its value after the sender is dropped.
+    Ok(watch::channel(Arc::new(config)).1)
+}
+
+/// Verifies servers with the `listed` certificates, or else with the system's.
+fn verifier(
+    listed: Option<Vec<CertificateDer<'static>>>,
+) -> Result<Arc<dyn ServerCertVerifier>, Error> {
+    let mut roots = RootCertStore::empty();
+    if listed.is_none() {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    }
+    let listed = listed.unwrap_or_default();
     for certificate in &listed {
         roots.add(certificate.clone()).map_err(unusable)?;
-    }
-    if pem.is_none() {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     }
     if roots.is_empty() {
         return Err(unusable("the operating system has none"));
     }
+
     let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
-    let servers = ListedServers::new(chains.build().map_err(unusable)?, listed);
-    let config = client_config(Arc::new(servers), identity)?;
-    // The receiver keeps its value after the sender is dropped.
-    Ok(watch::channel(Arc::new(config)).1)
+    let chains = chains.build().map_err(unusable)?;
+    Ok(Arc::new(ListedServers::new(chains, listed)))
 }
 
 fn unusable(error: impl std::fmt::Display) -> Error {

@@ -15,7 +15,9 @@ mod newest;
 
 pub use accept::incoming;
 pub use balancer::IsBalancer;
-pub use config::{ClientAuth, client_config, provider, server_config, trusting};
+pub use config::{
+    ClientAuth, ClientFiles, client_config, following, provider, server_config, trusting,
+};
 pub use connect::Connector;
 pub use error::Error;
 pub use files::{Files, ParsedFiles, RELOAD_EVERY, follow};

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use evermint_client::{Auth, Route, Snapshot};
 use evermint_core::proxy::Proxies;
+use evermint_environment::protocols::serves;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Method, Request};
 use http_body_util::BodyExt as _;
@@ -20,7 +21,6 @@ use crate::router::json_object::JsonObject;
 use crate::router::model_name::{has, is_embedding};
 use crate::router::rewrite::segment;
 use crate::router::route;
-use crate::router::route::serves;
 use crate::router::routed_call::{CallBody, RoutedCall, basic};
 use crate::router::vertex::Location;
 use crate::upstream::body::{BoxError, OutgoingBody};
@@ -94,7 +94,8 @@ pub async fn check_route(
     }
     let authorities: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(authorities).collect();
     let authorities = authorities.map_err(|_| not_possible("the CA certificates are not PEM"))?;
-    let upstream = Connectors::new(CONNECT_TIMEOUT, Arc::new(proxies), &authorities).client();
+    let tls = crate::upstream::trust::client_config(&authorities, None);
+    let upstream = Connectors::new(CONNECT_TIMEOUT, Arc::new(proxies), tls).client();
     let deadline = Instant::now() + CHECK_TIMEOUT;
     let calling = Box::pin(send(snapshot, route, &upstream, &call, &body, deadline));
     let late = |_| CheckError::Failed(format!("no answer within {CHECK_TIMEOUT:?}"));

@@ -16,6 +16,7 @@ pub(crate) mod request_body;
 pub(crate) mod response_body;
 pub(crate) mod strip;
 pub(crate) mod time_limits;
+pub(crate) mod trust;
 pub(crate) mod upgrade;
 
 use std::sync::Arc;
@@ -31,9 +32,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::client::WebPkiServerVerifier;
-use rustls::pki_types::CertificateDer;
-use rustls::{ClientConfig, RootCertStore};
+use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
@@ -126,28 +125,7 @@ pub(crate) struct Connectors {
 }
 
 impl Connectors {
-    /// Trusts the system's CA certificates and `authorities`.
-    pub(crate) fn new(
-        connect: Duration,
-        proxies: Arc<Proxies>,
-        authorities: &[CertificateDer<'static>],
-    ) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        roots.add_parsable_certificates(authorities.iter().cloned());
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let roots = Arc::new(roots);
-        let chains = WebPkiServerVerifier::builder_with_provider(roots.clone(), provider.clone());
-        let mut tls = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .expect("the provider speaks TLS 1.2 and 1.3")
-            .with_root_certificates(roots)
-            .with_no_client_auth();
-        // Fails only without any CA certificate, and then none is listed.
-        if let Ok(chains) = chains.build() {
-            let servers = evermint_files::ListedServers::new(chains, authorities.to_vec());
-            tls.dangerous().set_certificate_verifier(Arc::new(servers));
-        }
+    pub(crate) fn new(connect: Duration, proxies: Arc<Proxies>, tls: ClientConfig) -> Self {
         let mut tcp = HttpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);

@@ -210,6 +210,7 @@ impl AgentArgs {
             metadata: self.metadata.clone(),
             metrics: self.metrics,
             authorities: authorities.transpose()?.unwrap_or_default().into(),
+            authorities_file: self.upstream_ca.clone(),
             proxies,
             plain_proxies,
             limits: UpstreamLimits {
@@ -237,6 +238,13 @@ impl AgentArgs {
         }
         if let Some(identity) = args.identity()? {
             builder = builder.client_certificate(identity);
+        }
+
+        if let Some(path) = &args.tls_ca {
+            builder = builder.reload_ca_certificate(path);
+        }
+        if let (Some(certificate), Some(key)) = (&args.client_cert, &args.client_key) {
+            builder = builder.reload_client_certificate(certificate, key);
         }
         Ok(builder)
     }
@@ -288,7 +296,6 @@ pub(super) async fn finish(exports: Exports) {
 pub(super) fn explained(error: Error) -> anyhow::Error {
     let advice = match &error {
         Error::Setting { .. } => return usage(error.to_string()),
-        Error::Isolation(_) => return error.into(),
         Error::Listen { .. } => "give another address, or port 0 for any",
         Error::State { .. } => {
             "give another directory with --state-dir, or remove the damaged file"

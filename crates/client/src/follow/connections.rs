@@ -9,7 +9,7 @@ use evermint_core::secret::Secret;
 use evermint_core::time::MonoMs;
 use evermint_proto::v1;
 use evermint_proto::v1::bundles_client::BundlesClient;
-use evermint_tls::Connector;
+use evermint_tls::{ClientFiles, Connector};
 use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use tokio::time::timeout;
@@ -32,6 +32,7 @@ pub(crate) struct Connections {
     pub(crate) urls: Vec<Url>,
     pub(crate) ca: Option<Certificate>,
     pub(crate) certificate: Option<Arc<CertifiedKey>>,
+    pub(crate) tls_files: ClientFiles,
     pub(crate) source: Option<Arc<dyn TokenSource>>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) timing: Timing,
@@ -134,7 +135,7 @@ impl Connections {
         };
         let name = ServerName::try_from(name).map_err(CallFailure::transient)?;
         let ca = self.ca.as_ref().map(AsRef::as_ref);
-        let configs = evermint_tls::trusting(ca, self.certificate.clone());
+        let configs = evermint_tls::following(ca, self.certificate.clone(), &self.tls_files);
         let configs = configs.map_err(CallFailure::transient)?;
         Ok(endpoint.connect_with_connector_lazy(Connector::new(configs, name)))
     }

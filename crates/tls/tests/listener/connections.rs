@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use evermint_tls::{
-    ClientAuth, ConnectionLimiter, ConnectionLimits, Files, ParsedFiles, follow, incoming,
-    server_config, trusting,
+    ClientAuth, ClientConfigs, ClientFiles, ConnectionLimiter, ConnectionLimits, Files,
+    ParsedFiles, follow, incoming, server_config, trusting,
 };
 use futures::StreamExt as _;
 use rcgen::{CertificateParams, KeyPair};
@@ -127,6 +127,68 @@ async fn files_that_change_are_used_once_they_go_together() {
     connect(port, &next.0, &TLS13).await.unwrap();
     write(dir.path(), "crt", &last.0);
     until_trusted(port, &last.0).await;
+}
+
+/// Whether a client with this configuration accepts the server.
+async fn accepts(configs: &ClientConfigs, port: u16) -> bool {
+    let connector = TlsConnector::from(configs.borrow().clone());
+    let stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    let name = ServerName::try_from("localhost").unwrap();
+    connector.connect(name, stream).await.is_ok()
+}
+
+#[tokio::test]
+async fn a_client_trusts_what_its_ca_file_contains_when_it_connects() {
+    let dir = tempfile::tempdir().unwrap();
+    let (former, (certificate, key)) = (pair().0, pair());
+    write(dir.path(), "crt", &certificate);
+    write(dir.path(), "key", &key);
+    write(dir.path(), "ca", &former);
+    let port = serve(dir.path()).await;
+    let files = ClientFiles {
+        ca: Some(dir.path().join("ca")),
+        identity: None,
+    };
+    let configs = evermint_tls::following(Some(former.as_bytes()), None, &files).unwrap();
+    assert!(!accepts(&configs, port).await);
+
+    write(dir.path(), "ca", &format!("{former}{certificate}"));
+    assert!(accepts(&configs, port).await);
+
+    write(dir.path(), "ca", "");
+    assert!(accepts(&configs, port).await, "the file is being written");
+    std::fs::remove_file(dir.path().join("ca")).unwrap();
+    assert!(accepts(&configs, port).await, "the file is being replaced");
+
+    write(dir.path(), "ca", &former);
+    assert!(!accepts(&configs, port).await, "the CA was removed");
+}
+
+#[test]
+fn a_client_presents_a_renewed_certificate_once_its_key_has_arrived() {
+    let dir = tempfile::tempdir().unwrap();
+    let (old, new) = (pair(), pair());
+    write(dir.path(), "crt", &old.0);
+    write(dir.path(), "key", &old.1);
+    let identity = Files {
+        certificate: dir.path().join("crt"),
+        key: dir.path().join("key"),
+        ca: None,
+    };
+    let first = identity.read().unwrap().identity;
+    let files = ClientFiles {
+        ca: None,
+        identity: Some(identity),
+    };
+    let configs = evermint_tls::following(Some(old.0.as_bytes()), Some(first), &files).unwrap();
+    let resolver = Arc::clone(&configs.borrow().client_auth_cert_resolver);
+    let presented = || resolver.resolve(&[], &[]).unwrap().cert.clone();
+    let parsed = |pem: &str| evermint_files::certificates(pem.as_bytes()).unwrap();
+
+    write(dir.path(), "crt", &new.0);
+    assert_eq!(presented(), parsed(&old.0));
+    write(dir.path(), "key", &new.1);
+    assert_eq!(presented(), parsed(&new.0));
 }
 
 #[tokio::test]

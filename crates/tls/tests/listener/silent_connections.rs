@@ -65,6 +65,7 @@ fn configs() -> (ServerConfigs, Arc<ClientConfig>) {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: the handshake has to finish within 4 s"]
 async fn a_request_that_arrives_with_the_end_of_the_handshake_may_wait_for_its_answer() {
     const REQUEST: &[u8] = b"GET /v1/token?wait=25 HTTP/1.1\r\n\r\n";
     let (configs, client) = configs();

@@ -1,0 +1,48 @@
+//! Which certificates of upstreams are trusted: those of the system's CAs, and those of `--upstream-ca`.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use evermint_files::{ListedServers, reloading_authorities};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::CertificateDer;
+use rustls::{ClientConfig, RootCertStore};
+
+/// Trusts the system's CA certificates and `authorities`. When `file` changes, its certificates replace `authorities`.
+pub(crate) fn client_config(
+    authorities: &[CertificateDer<'static>],
+    file: Option<&Path>,
+) -> ClientConfig {
+    let mut system = RootCertStore::empty();
+    system.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("the provider speaks TLS 1.2 and 1.3")
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+
+    // Fails only without any CA certificate, and then no upstream is trusted.
+    if let Ok(mut servers) = verifier(&system, authorities.to_vec()) {
+        if let Some(file) = file {
+            let build = move |listed| verifier(&system, listed);
+            servers = reloading_authorities(servers, vec![file.to_owned()], build);
+        }
+        tls.dangerous().set_certificate_verifier(servers);
+    }
+    tls
+}
+
+fn verifier(
+    system: &RootCertStore,
+    listed: Vec<CertificateDer<'static>>,
+) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let mut roots = system.clone();
+    roots.add_parsable_certificates(listed.iter().cloned());
+
+    let provider = Arc::new(default_provider());
+    let chains = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
+    let chains = chains.map_err(|error| error.to_string())?;
+    Ok(Arc::new(ListedServers::new(chains, listed)))
+}
