@@ -35,6 +35,7 @@ pub(crate) struct Observed {
     pub(crate) mints: Metrics,
     pub(crate) gateway: evermint_gateway::Metrics,
     pub(crate) max_staleness: Duration,
+    /// Cancelled when the replica stops, or has announced that it will.
     pub(crate) stop: CancellationToken,
 }
 
@@ -108,6 +109,13 @@ impl Admin {
 
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Makes the readiness probe fail from now on.
+    pub(crate) fn announce_stop(&self) {
+        if let Some(replica) = self.replica.get() {
+            replica.stop.cancel();
+        }
     }
 
     /// Shows the replica, which has started.

@@ -84,6 +84,7 @@ pub async fn run_with(
         tracing::warn!(%endpoint_override, "FOR TESTS: an issuer is replaced by a server on this host");
     }
     let data_dir = settings.data_dir.display().to_string();
+    let shutdown_delay = settings.shutdown_delay.get();
     let starting = Box::pin(RunningReplica::start(settings));
     let mut replica = tokio::select! {
         started = starting => started?,
@@ -108,8 +109,15 @@ pub async fn run_with(
             None
         }
     };
+    let shutdown = async {
+        if failure.is_none() && !shutdown_delay.is_zero() {
+            replica.announce_stop();
+            tokio::time::sleep(shutdown_delay).await;
+        }
+        replica.shutdown().await
+    };
     let drained = tokio::select! {
-        drained = replica.shutdown() => drained,
+        drained = shutdown => drained,
         signal = stop.wait() => {
             tracing::warn!(signal, "stopped immediately");
             return Ok(ExitCode::FAILURE);

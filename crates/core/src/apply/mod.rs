@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-pub use cluster::restart::{Restart, Restarted, restart};
+pub use cluster::restart::{Restart, Restarted, is_restarted, restart};
 
 use self::refresh::change::Testing;
 use crate::audit::Origin;

@@ -63,6 +63,18 @@ impl Host {
         serving
     }
 
+    /// Runs a shell command that has to fail, and returns its error output.
+    #[track_caller]
+    fn refused(&self, command: &str) -> String {
+        self.run(&format!("if {command} 2>&1; then exit 1; fi"))
+    }
+
+    fn wait_for(&self, condition: &str) {
+        self.run(&format!(
+            "timeout 60 sh -c 'until {condition}; do sleep 0.2; done'"
+        ));
+    }
+
     fn is_there(&self, path: &str) -> bool {
         Path::new(self.dir.path()).join(path).exists()
     }
@@ -112,4 +124,145 @@ fn a_cluster_is_backed_up_restored_and_recovered() {
         providers.contains("before") && providers.contains("after"),
         "{providers}"
     );
+}
+
+/// A stopped cluster in `old` with one credential, its key `kek`, and its backup `evermint.backup`.
+fn lost_cluster() -> Host {
+    let host = Host::new();
+    host.run("evermint cluster init --data-dir old --kek-out kek");
+    let _serving = host.serve("--data-dir old");
+    host.run("evermint provider create saved --type generic --credential KEY=value");
+    host.run(command("Back up"));
+    host
+}
+
+#[test]
+fn a_wrong_key_or_a_truncated_backup_is_refused_before_anything_is_written() {
+    let host = lost_cluster();
+    host.run("evermint keygen --out wrong; head -c -1 evermint.backup > cut.backup");
+    let listing = "find . -type d | sort; find . -type f | sort | xargs cksum";
+    let before = host.run(listing);
+
+    for (arguments, problem) in [
+        ("recover old --kek-file wrong", "was wrapped with KEK"),
+        (
+            "restore evermint.backup --kek-file wrong",
+            "was wrapped with KEK",
+        ),
+        (
+            "restore evermint.backup --kek-file wrong --dry-run",
+            "was wrapped with KEK",
+        ),
+        ("restore cut.backup --kek-file kek", "damaged or incomplete"),
+        (
+            "restore cut.backup --kek-file kek --dry-run",
+            "damaged or incomplete",
+        ),
+    ] {
+        let told = host.refused(&format!("evermint cluster {arguments} --data-dir new"));
+        assert!(told.contains(problem), "{arguments}: {told}");
+        assert_eq!(host.run(listing), before, "{arguments}");
+    }
+
+    let told = host.run("evermint cluster restore evermint.backup --kek-file kek --dry-run");
+    assert!(told.contains("it has 1 credential,"), "{told}");
+    assert_eq!(host.run(listing), before);
+}
+
+#[test]
+fn commands_on_a_replicas_files_take_the_flags_and_variables_of_serve() {
+    let host = lost_cluster();
+    host.run("evermint keygen --out next; chmod 440 kek");
+    host.refused("evermint cluster restore evermint.backup --kek-file kek --dry-run");
+
+    for (n, (variables, flags)) in [
+        ("EVERMINT_KEK_FILE=kek EVERMINT_KEK_ANY_MODE=true", ""),
+        ("", "--kek-file kek --kek-any-mode"),
+        ("EVERMINT_KEK_COMMAND='cat kek'", ""),
+        ("EVERMINT_KEK_FORMER_COMMAND='cat kek'", "--kek-file next"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let evermint = format!("{variables} evermint");
+        host.run(&format!(
+            "{evermint} cluster restore evermint.backup {flags} --data-dir restored-{n}
+             {evermint} cluster recover old {flags} --data-dir recovered-{n}"
+        ));
+        let told = host.refused(&format!(
+            "{evermint} connector export none --backup evermint.backup --out users {flags}"
+        ));
+        assert!(told.contains("the backup has no connector"), "{told}");
+    }
+}
+
+#[test]
+fn a_cluster_that_starts_empty_keeps_and_reports_the_backups_of_the_lost_one() {
+    let host = Host::new();
+    let schedule = "--backup-directory backups --backup-every 1s --backup-keep 1";
+    let count = "$(ls backups/*.backup | wc -l)";
+    host.run("mkdir backups; evermint cluster init --data-dir lost --kek-out kek");
+    let lost = host.serve(&format!("--data-dir lost {schedule}"));
+    host.wait_for("ls backups/*.backup");
+    drop(lost);
+    let saved = host.run("ls backups/*.backup | tail -n 1 | tee saved");
+    let (_, name) = saved.trim().split_once('/').unwrap();
+
+    host.run("evermint cluster init --data-dir empty; ls backups/*.backup > before");
+    let empty = host.serve(&format!("--data-dir empty {schedule}"));
+    host.wait_for("[ $(grep -c \"made a scheduled backup\" log) -ge 3 ]");
+    host.run("xargs ls < before");
+    host.wait_for("evermint doctor | grep foreign-backups:");
+    let told = host.refused("evermint doctor --problems");
+    assert!(
+        told.contains("started empty") && told.contains(name),
+        "{told}"
+    );
+    drop(empty);
+
+    host.run("evermint cluster restore $(cat saved) --kek-file kek --data-dir restored");
+    let files = host.run(&format!("echo {count}"));
+    let _restored = host.serve(&format!("--data-dir restored {schedule}"));
+    host.wait_for("[ $(grep -c \"made a scheduled backup\" log) -ge 4 ]");
+    host.run(&format!("[ {count} -gt {} ]", files.trim()));
+    let told = host.run("evermint doctor || true");
+    assert!(!told.contains("started empty"), "{told}");
+}
+
+#[test]
+fn doctor_and_support_bundle_need_no_temporary_directory() {
+    let host = lost_cluster();
+    let evermint = "TMPDIR=/missing EVERMINT_DATA_DIR=old EVERMINT_KEK_FILE=kek evermint";
+    let told = host.run(&format!("{evermint} doctor --deadline 1s || true"));
+    assert!(told.contains("the store in old opens"), "{told}");
+
+    let _serving = host.serve("--data-dir old");
+    let findings = host.run(&format!(
+        "{evermint} support-bundle --out - | tar -xzO evermint-support/doctor.json"
+    ));
+    assert!(
+        findings.contains("a replica is running on old"),
+        "{findings}"
+    );
+
+    let told = host.refused(&format!("{evermint} doctor --backup-directory missing"));
+    assert!(told.contains("there is no directory missing"), "{told}");
+}
+
+#[test]
+fn a_replica_serves_but_is_not_ready_during_its_shutdown_delay() {
+    let host = Host::new();
+    let admin = format!("127.0.0.1:{}", free_port());
+    host.run("evermint cluster init --kek-out kek");
+    let mut serving = host.serve(&format!("--shutdown-delay 10m --admin-listen {admin}"));
+    host.wait_for(&format!("curl -f {admin}/readyz"));
+
+    let terminate = format!("kill {}", serving.0.id());
+    host.run(&terminate);
+    host.wait_for(&format!("curl {admin}/readyz | grep stopping"));
+    host.run("evermint provider create late --type generic");
+
+    host.run(&terminate);
+    serving.0.wait().unwrap();
+    assert!(host.log().contains("stopped immediately"), "{}", host.log());
 }

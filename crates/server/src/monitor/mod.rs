@@ -14,6 +14,7 @@ use evermint_core::port::StateView as _;
 use evermint_metrics::total;
 use evermint_proto::v1::ClusterCheck;
 use evermint_replica::{DiskSpace, Node};
+use tokio::sync::watch;
 
 use self::certificates::Certificates;
 use crate::settings::Settings;
@@ -48,6 +49,8 @@ pub(crate) struct Monitor {
     export: Option<Exported>,
     samples: Mutex<Samples>,
     pub(crate) hosts: Arc<identities::Hosts>,
+    /// Takes the finding of the check `foreign-backups`.
+    pub(crate) foreign_backups: watch::Sender<Option<String>>,
 }
 
 /// What needs the disk, or the past.
@@ -76,6 +79,7 @@ impl Monitor {
             export,
             samples: Mutex::default(),
             hosts: Arc::default(),
+            foreign_backups: watch::Sender::new(None),
         }
     }
 
@@ -130,6 +134,12 @@ impl Monitor {
             "backups",
             self.backup_problem(),
             "check `backup.directory`, its permissions and its free space",
+        ));
+        checks.push(critical(
+            "foreign-backups",
+            self.foreign_backups.borrow().clone(),
+            "if that cluster's data was lost, restore its newest backup (docs/guides/operations.md); \
+             otherwise, move its backups out of `backup.directory`",
         ));
         checks.push(critical(
             "audit-export",

@@ -173,6 +173,10 @@ settings! {
     /// Leave the cluster when the replica is stopped. For a host that will not return.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     value leave: bool = false;
+    /// How long a replica keeps serving after SIGTERM, while /readyz already fails. Load balancers need this time to
+    /// stop sending it requests.
+    #[arg(long, value_name = "TIME")]
+    value shutdown_delay: Time = Time::secs(0);
 
     /// Address for clients.
     #[arg(long, value_name = "IP:PORT", help_heading = "API")]
@@ -395,6 +399,9 @@ settings! {
     /// Commands for the strategy `exec`, by name.
     #[arg(skip)]
     value exec_commands: BTreeMap<String, CommandLine> = BTreeMap::new();
+    /// Directory with more commands for the strategy `exec`, each in a file NAME.json. Changes need no restart.
+    #[arg(long, value_name = "DIR", help_heading = "Issuers")]
+    maybe exec_commands_dir: PathBuf = None;
 
     /// Maximum number of client connections. One IP address may use an eighth of them, or 1024 if that is more.
     #[arg(long, value_name = "N", help_heading = "Limits")]

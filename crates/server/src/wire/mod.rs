@@ -59,7 +59,7 @@ pub struct RunningReplica {
     raft: watch::Receiver<RaftStatus>,
     leave: bool,
     parts: Parts,
-    _admin: Admin,
+    probes: Admin,
 }
 
 impl RunningReplica {
@@ -131,7 +131,7 @@ impl RunningReplica {
             raft,
             leave: settings.leave,
             parts,
-            _admin: probes,
+            probes,
         })
     }
 
@@ -143,6 +143,12 @@ impl RunningReplica {
     /// The recent state of the Raft group, as this replica sees it.
     pub fn raft(&self) -> RaftStatus {
         self.raft.borrow().clone()
+    }
+
+    /// Reports that the replica is not ready, while it continues to serve. Load balancers then stop sending it new
+    /// connections.
+    pub fn announce_stop(&self) {
+        self.probes.announce_stop();
     }
 
     /// Stops in good order: refuses new calls, assigns shards to others, waits for running mints within the

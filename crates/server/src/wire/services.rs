@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use evermint_actors::Responses;
-use evermint_agent::RemoteAgent;
 use evermint_client::Snapshot;
 use evermint_core::port::StateView;
+use evermint_environment::RemoteAgent;
 use evermint_gateway::{AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
 use evermint_minter::{HttpMinter, KubernetesApi, WebClient, WebhookClient};
 use evermint_replica::{Node, SystemClock};
@@ -91,6 +91,7 @@ impl Services<'_> {
         self.mints(parts, has_key)?;
         let export = self.background(parts);
         let monitor = self.observe(parts, probes, export.clone());
+        self.backups(parts, &monitor);
         let config = config::gateway(
             self.settings,
             admin.as_ref().map(AdminTokenFile::token),
@@ -157,11 +158,18 @@ impl Services<'_> {
         Ok(())
     }
 
-    /// Backups, webhooks, and the export of audit records, whose progress it returns.
+    fn backups(&self, parts: &mut Parts, monitor: &Monitor) {
+        let Some(schedule) = BackupSchedule::new(self.settings, self.node, self.keyring) else {
+            return;
+        };
+        let finding = monitor.foreign_backups.clone();
+        let search = schedule.clone().report_foreign(finding);
+        parts.until_stop("the search for other clusters' backups", search);
+        parts.until_stop("the scheduled backups", schedule.run(parts.stop.clone()));
+    }
+
+    /// Webhooks, and the export of audit records, whose progress it returns.
     fn background(&self, parts: &mut Parts) -> Option<Exported> {
-        if let Some(backups) = BackupSchedule::new(self.settings, self.node, self.keyring) {
-            parts.until_stop("the scheduled backups", backups.run(parts.stop.clone()));
-        }
         let courier = Courier {
             proposer: self.port(),
             view: self.port(),
@@ -205,7 +213,7 @@ impl Services<'_> {
             mints: self.mint_metrics.clone(),
             gateway: self.api_metrics.clone(),
             max_staleness: self.settings.max_staleness.get(),
-            stop: parts.stop.clone(),
+            stop: parts.stop.child_token(),
         };
         let console = evermint_console::Replica {
             view: self.port(),

@@ -47,6 +47,12 @@ pub struct Restarted {
     pub keyless: usize,
 }
 
+/// Whether a cluster continues the saved state of another one. A cluster that started empty never reaches the
+/// positions that [`restart`] skips to.
+pub fn is_restarted(state: &State) -> bool {
+    state.meta.position.0 >= SKIPPED
+}
+
 /// Converts `state` to that of a new cluster with one replica.
 pub fn restart(state: &mut State, restart: &Restart, now: UnixMs) -> Restarted {
     let stamp = Stamp {
