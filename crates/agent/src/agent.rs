@@ -107,6 +107,11 @@ impl Agent {
         self.state.ca.files.bundle_file()
     }
 
+    /// The private key of the local CA, which no program may read.
+    pub fn key_file(&self) -> PathBuf {
+        self.state.ca.key_file.clone()
+    }
+
     /// Waits for the sandbox's first bundle.
     ///
     /// # Errors

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use evermint_environment::files::FileError;
+
 /// An error of the agent.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -38,9 +40,6 @@ pub enum Error {
         /// The last error.
         cause: String,
     },
-    /// The command was not started, because it cannot be isolated.
-    #[error("cannot isolate the command: {0}")]
-    Isolation(String),
     /// The command cannot be started.
     #[error("cannot run {command:?}: {source}")]
     Command {
@@ -49,6 +48,12 @@ pub enum Error {
         /// The error of the operating system.
         source: std::io::Error,
     },
+}
+
+impl From<FileError> for Error {
+    fn from(FileError { path, problem }: FileError) -> Self {
+        Self::State { path, problem }
+    }
 }
 
 impl Error {

@@ -8,7 +8,7 @@
 //!   to, and nowhere else.
 //! * **Rules** of attachments, profiles and routes decide which requests get a token, and each call is recorded.
 //! * **Metadata endpoints** for cloud SDKs, each off by default.
-//! * **[`run()`]** starts a command with the matching environment, and [`Isolation`] does so in namespaces of its own.
+//! * **[`run()`]** starts a command with the matching environment. The crate `evermint-isolation` does so in a sandbox.
 //! * **[`SharedAgent`]** runs outside of the sandboxes, and knows each caller by the secret of its sandbox.
 //!
 //! The caller can select the route with the header `x-evermint-route: NAME` or the path prefix
@@ -23,10 +23,12 @@ mod access;
 mod agent;
 mod callers;
 mod config;
+mod environment;
 mod error;
 mod error_response;
 mod local;
 mod metadata;
+mod namespace;
 mod program;
 mod proxy;
 mod router;
@@ -40,16 +42,12 @@ mod upstream;
 
 pub use agent::Agent;
 pub use config::{Callers, Cloud, Config, EchoedTokens, Metadata, Unbound};
+pub use environment::prepare_state;
 pub use error::Error;
-pub use program::environment::remote::{RemoteAgent, prepare_state, write_program_files};
-pub use program::isolation::{
-    Home, Isolation, PublishedPort, Unavailable, Warn, check_isolation, clean_up,
-    connect_published_ports, enter,
-};
-pub use program::run::{Signals, run};
+pub use namespace::{LocalService, TaskSpawner};
+pub use program::{Signals, run};
 pub use proxy::hints::BlockedBy;
 pub use router::check::{CheckAnswer, CheckError, check_route};
-pub use router::route::further_protocols;
 pub use shared::SharedAgent;
 pub use telemetry::metrics::Metrics;
 pub use upstream::UpstreamLimits;

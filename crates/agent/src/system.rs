@@ -5,9 +5,6 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::net::{IpAddr, SocketAddr};
 
-/// Whether the system has the namespaces that bubblewrap needs.
-pub(crate) const HAS_NAMESPACES: bool = cfg!(target_os = "linux");
-
 /// The TCP sockets of this network namespace.
 const SOCKETS: [&str; 2] = ["/proc/net/tcp", "/proc/net/tcp6"];
 /// A read of these tables can miss a socket while others are closed.

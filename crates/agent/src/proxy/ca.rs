@@ -27,7 +27,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use crate::error::Error;
-use crate::program::files::{PublicFiles, to_pem};
+use evermint_environment::files::{PublicFiles, to_pem};
 
 /// The host names of the agent itself; the first is the canonical one.
 pub(crate) const OWN_HOSTS: [&str; 4] = ["inference.local", "localhost", "127.0.0.1", "::1"];

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use evermint_client::{Route, Snapshot};
+use evermint_environment::protocols::serves;
 use evermint_metrics::Counted;
 use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
@@ -117,7 +118,7 @@ fn resolve(
         return Resolved::Answer(Err(ended));
     }
 
-    let is_served = |protocol: &str| snapshot.routes().any(|r| route::serves(r, protocol));
+    let is_served = |protocol: &str| snapshot.routes().any(|r| serves(r, protocol));
     let call = match call {
         Some(RoutableCall::Models) => {
             return Resolved::Answer(Ok(models::list(&snapshot, dialect)));

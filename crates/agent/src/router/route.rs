@@ -8,13 +8,14 @@
 use std::borrow::Cow;
 
 use evermint_client::{Auth, Route, Snapshot};
+use evermint_environment::protocols::{declares, further, serves};
 use http::{HeaderName, StatusCode};
 
 use crate::error_response::ErrorResponse;
 use crate::router::call::RoutableCall;
 use crate::router::model_name::{is_chat, is_embedding, is_realtime, likeness};
 use crate::router::vertex::Location;
-use crate::router::{vertex, watsonx};
+use crate::router::watsonx;
 
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route");
 
@@ -23,13 +24,6 @@ const FIRST: &str = "inference.local";
 /// The remedy for a missing route.
 const REMEDY: &str =
     "set one with `evermint inference set`, and attach its provider with `evermint sandbox attach`";
-
-/// What an OpenAI-compatible API of the operator's choice may serve beside Chat Completions.
-const COMPATIBLE: [&str; 3] = [
-    "openai_completions",
-    "openai_embeddings",
-    "openai_responses",
-];
 
 /// Splits `/route/NAME/rest` into the name and `/rest`.
 pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
@@ -41,36 +35,6 @@ pub(crate) fn prefix(path: &str) -> (Option<&str>, &str) {
         Some((name, rest)) if !name.is_empty() => (Some(name), rest),
         _ => (None, path),
     }
-}
-
-/// The protocols that the upstream of a route serves beside those in its profile.
-///
-/// Bundles do not list them: an agent that does not know where they are would send their calls to a wrong path.
-pub fn further_protocols(base_url: &str, provider_type: &str) -> &'static [&'static str] {
-    match (Location::of_openapi(base_url), provider_type) {
-        (Some(_), _) => &vertex::PROTOCOLS,
-        (None, "azure-openai") if base_url.ends_with("/anthropic/v1") => &[],
-        (None, "generic-oauth2" | "azure-openai") => &COMPATIBLE,
-        (None, _) => &[],
-    }
-}
-
-/// Whether a route serves a protocol, or one that begins with this text.
-pub(crate) fn serves(route: Route<'_>, protocol: &str) -> bool {
-    let mut further = further(route).iter();
-    declares(route, protocol) || further.any(|p| p.starts_with(protocol))
-}
-
-fn further(route: Route<'_>) -> &'static [&'static str] {
-    if route.protocols() == ["anthropic_messages"] {
-        return &[];
-    }
-    further_protocols(route.base_url(), route.provider_type())
-}
-
-fn declares(route: Route<'_>, protocol: &str) -> bool {
-    let declared = route.protocols();
-    declared.is_empty() || declared.iter().any(|p| p.starts_with(protocol))
 }
 
 /// Whether a route has a URL for a call.

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_client::{Auth, Route};
+use evermint_environment::protocols::serves;
 use http::header::{
     AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, UPGRADE,
 };
@@ -236,9 +237,7 @@ impl<'a> RoutedCall<'a> {
         // Claude on Azure takes the resource's key in Anthropic's header.
         if let Some(key) = headers
             .get("api-key")
-            .filter(|_| {
-                route.provider_type() == "azure-openai" && route::serves(route, "anthropic")
-            })
+            .filter(|_| route.provider_type() == "azure-openai" && serves(route, "anthropic"))
             .cloned()
         {
             headers.insert("x-api-key", key);

@@ -9,14 +9,6 @@ use crate::router::rewrite::segment;
 
 pub(crate) const BETA: HeaderName = HeaderName::from_static("anthropic-beta");
 
-/// The protocols that Vertex AI serves beside Chat Completions.
-pub(crate) const PROTOCOLS: [&str; 4] = [
-    "openai_embeddings",
-    "openai_responses",
-    "google_generate_content",
-    "vertex_raw_predict",
-];
-
 /// The version in the body that stands for Anthropic's versions before [`FIRST_SHARED_VERSION`].
 const OWN_VERSION: &str = "vertex-2023-10-16";
 /// From this version of Anthropic's API on, Vertex AI takes the version itself, as Anthropic's client for Vertex AI sends it.

@@ -10,7 +10,6 @@ use hyper::body::Incoming;
 use super::{AgentServer, ConnectionKind};
 use crate::callers::{Served, secret};
 use crate::error_response::{ErrorResponse, REASON, text};
-use crate::program::files::CERTIFICATES;
 use crate::proxy::ca::{host_of, is_own_host};
 use crate::router::call::{Dialect, RoutableCall};
 use crate::router::inference;
@@ -18,6 +17,7 @@ use crate::state::AgentState;
 use crate::upstream::body::Body;
 use crate::upstream::request_body::RequestBody;
 use crate::{local, proxy};
+use evermint_environment::files::CERTIFICATES;
 
 /// The host name of Google's metadata server.
 const METADATA: &str = "metadata.google.internal";

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf, absolute};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use evermint_agent::{Config, RemoteAgent, prepare_state, write_program_files};
+use evermint_agent::{Config, prepare_state};
 use evermint_client::{LoginRequired, Snapshot};
 use evermint_core::hosts::AgentUrl;
+use evermint_environment::{RemoteAgent, write_program_files};
 use evermint_process::input;
 use evermint_process::stdio::{self, note};
 use evermint_proto::v1;

@@ -5,13 +5,13 @@ use std::num::NonZeroU16;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use evermint_agent::{
+use evermint_isolation::{
     Error, Home, Isolation, PublishedPort, clean_up, connect_published_ports, enter,
 };
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
 
-use super::options::AgentArgs;
+use super::options::{AgentArgs, explained};
 use crate::common::gateways::ClientArgs;
 use crate::context;
 use crate::personal::ReplicaDirectory;
@@ -89,6 +89,14 @@ fn published_port(text: &str) -> Result<PublishedPort> {
 
 pub(super) fn warn(text: &str) {
     note(&format!("warning: {text}"));
+}
+
+/// Adds the advice for an error of the agent. The other errors contain their own.
+pub(super) fn with_advice(error: Error) -> anyhow::Error {
+    match error {
+        Error::Agent(error) => explained(error),
+        Error::Isolation(_) => error.into(),
+    }
 }
 
 impl IsolationArgs {
@@ -190,7 +198,7 @@ impl EnterArgs {
         match self.step {
             Step::Start => Err(
                 match enter(&self.dir, &self.addresses, &self.command, warn) {
-                    error @ Error::Command { .. } => advised(
+                    error @ Error::Agent(evermint_agent::Error::Command { .. }) => advised(
                         error.to_string(),
                         "check that the program is in the PATH, and add its files with --read",
                     ),

@@ -139,17 +139,16 @@ impl AgentRunArgs {
             note(&format!("warning: {login}"));
         }
         let status = match self.isolation.plan(client, &self.args) {
-            Some(isolated) => {
-                isolated
-                    .run(
-                        &agent,
-                        isolation::ENTRY,
-                        &self.command,
-                        signals,
-                        isolation::warn,
-                    )
-                    .await
-            }
+            Some(isolated) => isolated
+                .run(
+                    &agent,
+                    isolation::ENTRY,
+                    &self.command,
+                    signals,
+                    isolation::warn,
+                )
+                .await
+                .map_err(isolation::with_advice),
             None => {
                 let mut variables = agent.environment().map_err(explained)?;
                 if !crate::context::login_files().is_empty() {
@@ -157,7 +156,9 @@ impl AgentRunArgs {
                     variables.insert("EVERMINT_CONTEXT".to_owned(), String::new());
                 }
                 let removed = &agent.replaced_variables() | &login::variables(client);
-                run(&self.command, &variables, &removed, signals).await
+                run(&self.command, &variables, &removed, signals)
+                    .await
+                    .map_err(explained)
             }
         };
         report_blocked_hosts(&agent);
@@ -170,7 +171,7 @@ impl AgentRunArgs {
             );
         }
         finish(exported).await;
-        status.map(code).map_err(explained)
+        status.map(code)
     }
 }
 

@@ -28,7 +28,8 @@ fn route(r: &v1::ResolvedRoute, _: &Page) -> Row {
 
 fn upstream(r: &v1::ResolvedRoute, _: &Page) -> Row {
     let mut protocols: Vec<&str> = r.protocols.iter().map(String::as_str).collect();
-    for further in evermint_agent::further_protocols(&r.base_url, &r.provider_type) {
+    for further in evermint_environment::protocols::further_protocols(&r.base_url, &r.provider_type)
+    {
         if r.protocols != ["anthropic_messages"] && !protocols.contains(further) {
             protocols.push(further);
         }

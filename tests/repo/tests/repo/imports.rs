@@ -125,9 +125,18 @@ fn core_imports_no_sibling_and_state_machines_do_no_io() {
         [
             "evermint-client",
             "evermint-core",
+            "evermint-environment",
             "evermint-files",
             "evermint-metrics"
         ]
+    );
+    assert_eq!(
+        ours("evermint-environment"),
+        ["evermint-client", "evermint-core", "evermint-files"]
+    );
+    assert_eq!(
+        ours("evermint-isolation"),
+        ["evermint-agent", "evermint-environment"]
     );
     assert!(ours("evermint-metrics").is_empty());
     for pure in ["evermint-core", "evermint-protocol"] {
@@ -159,6 +168,7 @@ fn no_crate_bypasses_the_ports() {
             &["replica", "minter", "gateway", "proto"],
         ),
         ("evermint-gateway", &["replica", "minter", "actors"]),
+        ("evermint-server", &["agent", "isolation"]),
     ] {
         for other in never {
             let other = format!("evermint-{other}");

@@ -1,0 +1,116 @@
+//! Gives git the placeholders of the hosting services whose credentials the sandbox has.
+
+use evermint_client::Snapshot;
+
+use crate::variables::Variables;
+
+/// Configuration as from `git -c`, which takes precedence over all files. It is one variable, unlike
+/// `GIT_CONFIG_COUNT`: agents that hide variables named `*KEY*` from their tools would break every git command.
+const PARAMETERS: &str = "GIT_CONFIG_PARAMETERS";
+
+/// A word in the name of a token's variable, and the user name that its service expects with the token.
+const USERS: [(&str, &str); 9] = [
+    ("GITHUB", "x-access-token"),
+    ("GH", "x-access-token"),
+    ("GITLAB", "oauth2"),
+    ("BITBUCKET", "x-token-auth"),
+    ("DEVOPS", "oauth2"),
+    ("GITEA", "oauth2"),
+    ("FORGEJO", "oauth2"),
+    ("HF", "oauth2"),
+    ("GIT", "oauth2"),
+];
+
+/// The login at a host, which has its port unless that is 443.
+struct Login {
+    host: String,
+    user: &'static str,
+    placeholder: String,
+}
+
+/// Adds a credential helper for each host of these credentials. `proxy` is the URL of the agent.
+pub(crate) fn configure(variables: &mut Variables, snapshot: &Snapshot, proxy: &str) {
+    let mut settings: Vec<String> = Vec::new();
+    for Login {
+        host,
+        user,
+        placeholder,
+    } in logins(variables, snapshot)
+    {
+        // The helper is a shell command. A placeholder has no characters that a shell interprets.
+        let helper = format!(
+            "!f() {{ if [ $1 = get ]; then echo username={user}; echo password={placeholder}; fi; }}; f"
+        );
+        // The empty value removes the user's helpers, which would store the placeholder.
+        settings.push(format!("'credential.https://{host}.helper='"));
+        settings.push(format!("'credential.https://{host}.helper={helper}'"));
+        settings.push(format!("'http.https://{host}.proxy={proxy}'"));
+    }
+    if !settings.is_empty() {
+        variables.append(PARAMETERS, &settings.join(" "));
+    }
+}
+
+/// The same for a file of variables, which cannot have quotes: the helper is in `file`, and reads the logins from a variable.
+pub(crate) fn configure_by_file(variables: &mut Variables, snapshot: &Snapshot, file: String) {
+    let logins = logins(variables, snapshot);
+    let logins: Vec<_> = logins
+        .iter()
+        .map(|l| format!("{}={}={}", l.host, l.user, l.placeholder))
+        .collect();
+    if !logins.is_empty() {
+        variables.set("GIT_CONFIG_SYSTEM", file);
+        variables.set("GIT_AGENT_LOGINS", logins.join(","));
+    }
+}
+
+/// The hosts at which git gets a token, with their ports unless those are 443.
+pub(crate) fn hosts(variables: &mut Variables, snapshot: &Snapshot) -> Vec<String> {
+    logins(variables, snapshot)
+        .into_iter()
+        .map(|login| login.host)
+        .collect()
+}
+
+/// One login for each host. Also sets the variable from which gh takes the token of an Enterprise Server.
+fn logins(variables: &mut Variables, snapshot: &Snapshot) -> Vec<Login> {
+    let mut logins: Vec<Login> = Vec::new();
+    for credential in snapshot.credentials() {
+        let is_named = |word: &str| credential.key().split('_').any(|part| part == word);
+        let user = USERS.iter().find(|(word, _)| is_named(word));
+        let placeholder = variables.own(credential.key()).map(str::to_owned);
+        let (Some(&(_, user)), Some(placeholder)) = (user, placeholder) else {
+            continue;
+        };
+        for endpoint in credential.endpoints() {
+            let host = match endpoint.port {
+                443 => endpoint.host.clone(),
+                port => format!("{}:{port}", endpoint.host),
+            };
+            if !is_host_for_git(&endpoint.host) || logins.iter().any(|login| login.host == host) {
+                continue;
+            }
+            let is_in = |domain| format!(".{}", endpoint.host).ends_with(domain);
+            if user == "x-access-token" && !is_in(".github.com") && !is_in(".githubusercontent.com")
+            {
+                variables.impose("GH_ENTERPRISE_TOKEN", placeholder.as_str());
+            }
+            logins.push(Login {
+                host,
+                user,
+                placeholder: placeholder.clone(),
+            });
+        }
+    }
+    logins
+}
+
+/// Whether git's URL patterns can express a host pattern: they have `*` only for a whole label.
+fn is_host_for_git(host: &str) -> bool {
+    let is_name = |label: &str| {
+        label
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b == b'-')
+    };
+    host.split('.').all(|label| label == "*" || is_name(label))
+}

@@ -1,0 +1,57 @@
+//! Which model APIs a route serves. The agent selects routes by this, and a program gets the variables of only those APIs.
+
+use evermint_client::Route;
+
+/// The protocols that Vertex AI serves beside Chat Completions.
+const VERTEX: [&str; 4] = [
+    "openai_embeddings",
+    "openai_responses",
+    "google_generate_content",
+    "vertex_raw_predict",
+];
+
+/// What an OpenAI-compatible API of the operator's choice may serve beside Chat Completions.
+const COMPATIBLE: [&str; 3] = [
+    "openai_completions",
+    "openai_embeddings",
+    "openai_responses",
+];
+
+/// The protocols that the upstream of a route serves beside those in its profile.
+///
+/// Bundles do not list them: an agent that does not know where they are would send their calls to a wrong path.
+pub fn further_protocols(base_url: &str, provider_type: &str) -> &'static [&'static str] {
+    match (is_vertex_openapi(base_url), provider_type) {
+        (true, _) => &VERTEX,
+        (false, "azure-openai") if base_url.ends_with("/anthropic/v1") => &[],
+        (false, "generic-oauth2" | "azure-openai") => &COMPATIBLE,
+        (false, _) => &[],
+    }
+}
+
+/// Whether a route serves a protocol, or one that begins with this text.
+pub fn serves(route: Route<'_>, protocol: &str) -> bool {
+    let mut further = further(route).iter();
+    declares(route, protocol) || further.any(|p| p.starts_with(protocol))
+}
+
+/// The [further protocols](further_protocols) of a route.
+pub fn further(route: Route<'_>) -> &'static [&'static str] {
+    if route.protocols() == ["anthropic_messages"] {
+        return &[];
+    }
+    further_protocols(route.base_url(), route.provider_type())
+}
+
+/// Whether the route's profile lists a protocol that begins with this text. A route without protocols declares all.
+pub fn declares(route: Route<'_>, protocol: &str) -> bool {
+    let declared = route.protocols();
+    declared.is_empty() || declared.iter().any(|p| p.starts_with(protocol))
+}
+
+/// Whether a base URL is that of Vertex AI's OpenAI-compatible API.
+fn is_vertex_openapi(base_url: &str) -> bool {
+    base_url.contains("/projects/")
+        && base_url.contains("/locations/")
+        && base_url.ends_with("/endpoints/openapi")
+}

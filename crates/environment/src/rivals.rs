@@ -1,0 +1,78 @@
+//! The user's own credentials of an attached service, which its tools would prefer to the sandbox's.
+
+use std::collections::BTreeSet;
+
+use evermint_client::Snapshot;
+use evermint_core::variable::is_forbidden;
+
+use crate::protocols::serves;
+use crate::variables::Variables;
+
+const ANTHROPIC: &[&str] = &["ANTHROPIC_AUTH_TOKEN", "CLAUDE_CODE_OAUTH_TOKEN"];
+
+/// A variable of a credential, and its rivals in tools, which no profile lists.
+const OF_TOOLS: [(&str, &[&str]); 6] = [
+    ("ANTHROPIC_API_KEY", ANTHROPIC),
+    (
+        "AWS_ACCESS_KEY_ID",
+        &[
+            "AWS_SESSION_TOKEN",
+            "AWS_SECURITY_TOKEN",
+            "AWS_BEARER_TOKEN_BEDROCK",
+        ],
+    ),
+    ("AZURE_DEVOPS_ACCESS_TOKEN", &["AZURE_DEVOPS_EXT_PAT"]),
+    (
+        "GITHUB_TOKEN",
+        &["GH_TOKEN", "GITHUB_PERSONAL_ACCESS_TOKEN"],
+    ),
+    ("GITLAB_TOKEN", &["GITLAB_PRIVATE_TOKEN", "GL_TOKEN"]),
+    ("OPENAI_API_KEY", &["CODEX_API_KEY"]),
+];
+
+/// The variables that a command must not inherit, because its tools would prefer them to the sandbox's credentials.
+pub fn rival_variables(snapshot: &Snapshot) -> BTreeSet<String> {
+    let mut rivals = BTreeSet::new();
+    for credential in snapshot.credentials() {
+        let own = credential.variables().iter().map(|variable| &variable.key);
+        let names: Vec<_> = own
+            .chain(credential.aliases())
+            .map(String::as_str)
+            .collect();
+        let of_tools = OF_TOOLS.iter().filter(|(name, _)| names.contains(name));
+        rivals.extend(of_tools.flat_map(|(_, rivals)| rivals.iter().copied()));
+        rivals.extend(
+            credential
+                .aliases()
+                .iter()
+                .chain(credential.rival_variables())
+                .map(String::as_str),
+        );
+    }
+    if snapshot.routes().any(|route| serves(route, "anthropic_")) {
+        rivals.extend(ANTHROPIC.iter().copied());
+    }
+    rivals
+        .into_iter()
+        .filter(|name| !is_forbidden(name))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Gives the placeholder to each alias that the user may have set, so that a script which reads it keeps working.
+pub(crate) fn set_aliases(
+    variables: &mut Variables,
+    snapshot: &Snapshot,
+    may_be_set: fn(&Variables, &str) -> bool,
+) {
+    for credential in snapshot.credentials() {
+        let Some(placeholder) = variables.own(credential.key()).map(str::to_owned) else {
+            continue;
+        };
+        for alias in credential.aliases() {
+            if may_be_set(variables, alias) && !is_forbidden(alias) {
+                variables.impose(alias, placeholder.as_str());
+            }
+        }
+    }
+}

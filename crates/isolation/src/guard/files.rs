@@ -1,0 +1,219 @@
+//! Protects the project files that editors, shells, hook managers and coding agents execute automatically.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+
+use super::Scope;
+use crate::git::ActiveSetting;
+use crate::git::user::expand_home;
+use crate::mounts::{Mount, Mounts};
+use crate::paths::{FileId, entries, file_id, read_regular, resolve};
+
+/// Names that are read-only if they exist. A missing one cannot be created, unless it lists entries: then the command may
+/// create the directory, but not those entries.
+#[rustfmt::skip]
+const PROTECTED: &[(&str, &[&str])] = &[
+    // Coding agents
+    (".aider.conf.yml", &[]),
+    (".claude", &["agents", "commands", "hooks", "settings.json", "settings.local.json", "skills"]),
+    (".codex", &["config.toml", "hooks.json", "rules"]),
+    (".cursor", &["cli.json", "environment.json", "hooks.json", "mcp.json"]),
+    (".gemini", &[".env", "commands", "extensions", "settings.json"]),
+    (".mcp.json", &[]),
+    (".opencode", &["opencode.json", "opencode.jsonc", "plugin", "plugins", "tool", "tools"]),
+    ("opencode.json", &[]), ("opencode.jsonc", &[]),
+    // Editors
+    (".devcontainer", &[]), (".devcontainer.json", &[]), (".dir-locals.el", &[]), (".exrc", &[]), (".nvim.lua", &[]),
+    (".idea", &["runConfigurations", "startup.xml", "watcherTasks.xml", "workspace.xml"]),
+    (".vscode", &["launch.json", "mcp.json", "settings.json", "tasks.json"]),
+    (".zed", &["settings.json", "tasks.json"]),
+    // Managers of git hooks
+    (".githooks", &[]), (".husky", &[]), (".pre-commit-config.yaml", &[]),
+    (".lefthook.yml", &[]), ("lefthook-local.yml", &[]), ("lefthook.yaml", &[]), ("lefthook.yml", &[]),
+    // Shells. The startup files matter if the home directory or its dotfiles are writable.
+    (".envrc", &[]), (".mise.toml", &[]), ("mise.local.toml", &[]), ("mise.toml", &[]),
+    (".bash_profile", &[]), (".bashrc", &[]), (".gitconfig", &[]), (".profile", &[]), (".zprofile", &[]), (".zshenv", &[]),
+    (".zshrc", &[]),
+];
+
+/// Claude Code keeps whole checkouts here.
+const WORKTREES: &str = ".claude/worktrees";
+
+pub(super) fn is_listed(name: &OsStr) -> bool {
+    PROTECTED.iter().any(|(listed, _)| name == *listed)
+}
+
+/// Whether a path is a protected file or directory, an entry of such a directory, or part of `.git`.
+pub(crate) fn is_protected_name(path: &Path) -> bool {
+    path.iter().rev().take(2).any(is_listed) || path.iter().any(|name| name == ".git")
+}
+
+#[derive(Default, Deserialize, Serialize)]
+pub(super) struct ProtectedFiles(BTreeMap<PathBuf, Expected>);
+
+/// What was at a path when the command started.
+#[derive(Deserialize, Serialize)]
+enum Expected {
+    Missing,
+    Link(PathBuf),
+    ReadOnly {
+        file: FileId,
+        parent: Option<FileId>,
+    },
+}
+
+impl ProtectedFiles {
+    /// Protects the well-known names in a directory that the user may open as a project.
+    pub(super) fn protect_directory(&mut self, dir: &Path, scope: &Scope, mounts: &mut Mounts) {
+        if self.0.contains_key(&dir.join(PROTECTED[0].0)) {
+            return;
+        }
+
+        for (name, executed) in PROTECTED {
+            let path = dir.join(name);
+            let is_partly_lifted = scope.named.iter().any(|named| named.starts_with(&path));
+
+            if executed.is_empty() || (path.exists() && !is_partly_lifted) {
+                self.protect(&path, scope, mounts);
+            } else {
+                for entry in *executed {
+                    self.protect(&path.join(entry), scope, mounts);
+                }
+            }
+        }
+
+        let worktrees = dir.join(WORKTREES);
+        if worktrees.is_dir() && resolve(&worktrees).links.is_empty() && mounts.shows_writable(dir)
+        {
+            mounts.bind(&worktrees, Mount::Write);
+        }
+    }
+
+    /// Protects the hooks and the further configuration files that git's configuration names.
+    pub(super) fn protect_named_by_git(
+        &mut self,
+        settings: &[ActiveSetting],
+        root: &Path,
+        scope: &Scope,
+        mounts: &mut Mounts,
+    ) {
+        for ActiveSetting {
+            is_global,
+            file,
+            setting,
+        } in settings
+        {
+            let named = expand_home(&setting.value, &mounts.home);
+
+            if *is_global {
+                self.protect(file, scope, mounts);
+            }
+            if setting.is_any(&["include.path", "includeif.*.path"]) {
+                self.protect(&file.with_file_name("").join(named), scope, mounts);
+            } else if setting.key == "core.hookspath"
+                || (setting.key == "core.fsmonitor" && root.join(&named).is_file())
+            {
+                self.protect(&root.join(named), scope, mounts);
+            }
+        }
+    }
+
+    /// Protects a path and the links that lead to it, as far as the command could change them.
+    pub(super) fn protect(&mut self, path: &Path, scope: &Scope, mounts: &mut Mounts) {
+        let resolved = resolve(path);
+        if scope.is_lifted(path) || scope.working_dir.starts_with(&resolved.real) {
+            return;
+        }
+        for (link, target) in resolved.links {
+            if mounts.shows_writable(&link) {
+                self.0.insert(link, Expected::Link(target));
+            }
+        }
+
+        let path = resolved.real;
+        if !mounts.shows_writable(&path) || scope.is_lifted(&path) || path.is_symlink() {
+            return;
+        }
+        let Some(file) = file_id(&path) else {
+            self.0.insert(path, Expected::Missing);
+            return;
+        };
+
+        mounts.bind(&path, Mount::Read);
+        for named in scope
+            .named
+            .iter()
+            .filter(|named| named.starts_with(&path) && named.exists())
+        {
+            mounts.bind(named, Mount::Write);
+        }
+        for entry in entries(&path).filter(|entry| entry.path().is_symlink()) {
+            self.protect(&entry.path(), scope, mounts);
+        }
+
+        let parent = path.parent().and_then(file_id);
+        self.0.insert(path, Expected::ReadOnly { file, parent });
+    }
+
+    pub(super) fn check(&self, scope: &mut Scope) {
+        for (path, expected) in &self.0 {
+            // No parent was a link at the start.
+            let Some(dir) = path.parent() else { continue };
+            let current = file_id(path);
+            if (current.is_some() || dir.is_symlink())
+                && let Some((link, _)) = resolve(dir).links.first()
+            {
+                scope.quarantine(link);
+                continue;
+            }
+
+            let Some(current) = current else { continue };
+            match expected {
+                Expected::Link(target) if path.read_link().is_ok_and(|now| now == *target) => {}
+                Expected::ReadOnly { file, .. } if current == *file => {}
+                // Only a process outside the sandbox can replace a mount point, and the kernel then drops the mount.
+                Expected::ReadOnly { parent, .. } if file_id(dir) == *parent => {
+                    scope.warn(format!(
+                        "{} was replaced from outside the sandbox, which made it writable for the \
+                         rest of the run; review it",
+                        scope.display(path)
+                    ))
+                }
+                _ => scope.quarantine(path),
+            }
+        }
+    }
+}
+
+/// Husky regenerates `.husky/_` during every `npm install`, and fails if it cannot. So the command gets a disposable copy.
+pub(super) fn copy_husky_scripts(
+    root: &Path,
+    scratch: &Path,
+    mounts: &mut Mounts,
+) -> io::Result<()> {
+    let generated = root.join(".husky/_");
+    let is_protected = mounts.shows_writable(root) && !mounts.shows_writable(&generated);
+    if !is_protected
+        || !resolve(&generated).links.is_empty()
+        || fs::create_dir_all(&generated).is_err()
+    {
+        return Ok(());
+    }
+
+    let copies = scratch.join("husky");
+    fs::create_dir(&copies)?;
+    for entry in entries(&generated) {
+        if let Ok(script) = read_regular(&entry.path()) {
+            let copy = copies.join(entry.file_name());
+            fs::write(&copy, script)?;
+            fs::set_permissions(copy, fs::Permissions::from_mode(0o755))?;
+        }
+    }
+    mounts.insert(generated, Mount::Write(copies));
+    Ok(())
+}

@@ -1,0 +1,250 @@
+//! Keeps an isolated command from leaving behind something that git, an editor or a coding agent would run automatically.
+//!
+//! Existing files are mounted read-only. A mount cannot stop a file from being created, and placeholders for all of them would
+//! show up in `git status`. So the guard also checks the project while the command runs and after it exits, and renames what
+//! should not be there. It never deletes a file, because it cannot tell the command's changes from the user's.
+
+mod config;
+mod files;
+mod repositories;
+mod scan;
+pub(crate) mod standby;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub(crate) use files::is_protected_name;
+use serde::{Deserialize, Serialize};
+
+use crate::Warn;
+use crate::git::{self, ActiveSetting, Git};
+use crate::mounts::Mounts;
+use crate::paths::{ChangeTime, Entry, change_time};
+use crate::project::Project;
+
+/// Time between checks while the command runs.
+pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How deep repositories are searched in a directory other than the project, which may be a large cache.
+const OTHER_DIRECTORY_DEPTH: usize = 2;
+
+/// Most warnings that are kept for the end of a run.
+const WARNINGS_MAX: usize = 50;
+
+#[derive(Deserialize, Serialize)]
+pub(crate) struct Guard {
+    scope: Scope,
+    files: files::ProtectedFiles,
+    repositories: repositories::Repositories,
+}
+
+/// What the guard is responsible for, and what it has to report.
+#[derive(Deserialize, Serialize)]
+struct Scope {
+    started: ChangeTime,
+    working_dir: PathBuf,
+    /// Everything that the command can write. The guard changes nothing else.
+    writable: Vec<PathBuf>,
+    kept_home: Option<PathBuf>,
+    /// The paths of `--write`.
+    named: Vec<PathBuf>,
+    warnings: BTreeSet<String>,
+}
+
+impl Guard {
+    /// Records the state of the project, and adds the mounts that protect it.
+    pub(crate) fn new(
+        project: &Project,
+        git: &Git,
+        settings: &[ActiveSetting],
+        mounts: &mut Mounts,
+        warn: Warn,
+    ) -> io::Result<Self> {
+        let mut guard = Self {
+            scope: Scope {
+                // File times come from a coarser clock than the system time.
+                started: change_time(&git.scratch.metadata()?),
+                working_dir: project.working_dir.clone(),
+                writable: mounts.writable().cloned().collect(),
+                kept_home: project.kept_home.clone(),
+                named: project.write.clone(),
+                warnings: BTreeSet::new(),
+            },
+            files: files::ProtectedFiles::default(),
+            repositories: repositories::Repositories::new(git.clone()),
+        };
+
+        if let Some(repository) = &project.repository {
+            guard.protect_repository(repository, mounts)?;
+            if !repository.starts_with(&project.root) {
+                guard.repositories.search_later(repository, usize::MAX, 0);
+            }
+        }
+
+        let depth = if mounts.is_too_broad(&project.root) {
+            OTHER_DIRECTORY_DEPTH
+        } else {
+            usize::MAX
+        };
+        guard.protect_tree(&project.root, depth, mounts, warn)?;
+        let real_home = project
+            .kept_home
+            .as_ref()
+            .filter(|dir| **dir == mounts.home);
+        for dir in project.write.iter().chain(real_home) {
+            if dir.is_dir()
+                && !dir.starts_with(&project.root)
+                && !guard.scope.is_lifted(&dir.join(".git"))
+            {
+                guard.protect_tree(dir, OTHER_DIRECTORY_DEPTH, mounts, warn)?;
+            }
+        }
+
+        guard
+            .files
+            .protect_directory(&project.working_dir, &guard.scope, mounts);
+        guard
+            .files
+            .protect_named_by_git(settings, &project.root, &guard.scope, mounts);
+        files::copy_husky_scripts(&project.root, &git.scratch, mounts)?;
+        Ok(guard)
+    }
+
+    fn protect_tree(
+        &mut self,
+        root: &Path,
+        depth: usize,
+        mounts: &mut Mounts,
+        warn: Warn,
+    ) -> io::Result<()> {
+        let survey = scan::survey(root, depth);
+        self.repositories
+            .search_later(root, depth, survey.complete_depth);
+        self.files.protect_directory(root, &self.scope, mounts);
+
+        // Mount points cannot be deleted. Clones inside a checkout are usually build products, so they are only watched.
+        let is_checkout = git::directory_of(root).is_some();
+        for checkout in &survey.checkouts {
+            let Some(git_dir) = git::directory_of(checkout) else {
+                continue;
+            };
+            let repository = git::common_directory(&git_dir);
+            self.repositories.record(repository, &self.scope, mounts);
+
+            let is_project = checkout == root || (!is_checkout && checkout.parent() == Some(root));
+            if is_project && self.repositories.can_seal_more() {
+                self.protect_repository(repository, mounts)?;
+                self.files.protect_directory(checkout, &self.scope, mounts);
+            }
+            if is_project && !checkout.join(".git").is_dir() {
+                self.files
+                    .protect(&checkout.join(".git"), &self.scope, mounts);
+            }
+        }
+        for repository in &survey.bare_repositories {
+            self.repositories.record(repository, &self.scope, mounts);
+        }
+
+        for path in &survey.protected {
+            self.files.protect(path, &self.scope, mounts);
+        }
+        for dir in survey
+            .virtual_environments
+            .iter()
+            .chain([&self.scope.working_dir.join(".venv")])
+        {
+            if !self.scope.is_lifted(dir) {
+                crate::tools::preserve_virtual_environment(dir, mounts, warn);
+            }
+        }
+        Ok(())
+    }
+
+    fn protect_repository(&mut self, repository: &Path, mounts: &mut Mounts) -> io::Result<()> {
+        self.repositories.record(repository, &self.scope, mounts);
+        for link in self.repositories.seal(repository, &self.scope, mounts)? {
+            self.files.protect(&link, &self.scope, mounts);
+        }
+        Ok(())
+    }
+
+    /// Each configuration file, and a symbolic link to the command's own copy of it.
+    pub(crate) fn redirects(&self) -> Vec<(PathBuf, PathBuf)> {
+        self.repositories.configs.redirects()
+    }
+
+    /// Checks the known locations. This is cheap enough to repeat while the command runs.
+    pub(crate) fn check(&mut self) {
+        self.files.check(&mut self.scope);
+        self.repositories.check(&mut self.scope);
+    }
+
+    /// Checks the whole project after the last process in the sandbox has exited.
+    pub(crate) fn finish(mut self, warn: Warn) {
+        self.repositories.finish(&mut self.scope);
+        self.files.check(&mut self.scope);
+
+        for warning in &self.scope.warnings {
+            warn(warning);
+        }
+    }
+}
+
+impl Scope {
+    fn is_writable(&self, path: &Path) -> bool {
+        self.writable.iter().any(|dir| path.starts_with(dir))
+    }
+
+    /// Whether `--write` names the path, or a protected directory around it. Naming a whole project lifts nothing.
+    fn is_lifted(&self, path: &Path) -> bool {
+        self.named.iter().any(|named| {
+            let is_repository =
+                || *named != self.working_dir && named.extension().is_some_and(|end| end == "git");
+            path == named
+                || (path.starts_with(named) && (is_protected_name(named) || is_repository()))
+        })
+    }
+
+    fn covers(&self, path: &Path) -> bool {
+        self.is_writable(path) && !self.is_lifted(path)
+    }
+
+    /// A path for a message. The command may have put terminal escapes in it.
+    fn display(&self, path: &Path) -> String {
+        let relative = path.strip_prefix(&self.working_dir).unwrap_or(path);
+        relative.to_string_lossy().escape_debug().to_string()
+    }
+
+    fn warn(&mut self, warning: String) {
+        if self.warnings.len() < WARNINGS_MAX {
+            self.warnings.insert(warning);
+        } else {
+            self.warnings.insert(
+                "there were more warnings; look for files named *.quarantined-*".to_owned(),
+            );
+        }
+    }
+
+    fn quarantine(&mut self, path: &Path) {
+        if !self.covers(path) {
+            return;
+        }
+
+        let shown = self.display(path);
+        match Entry::at(path).and_then(|entry| entry.quarantine()) {
+            Ok(name) => self.warn(format!(
+                "{shown} was written during the run and could run code outside the sandbox, so it \
+                 was renamed to {}; review it before you rename it back, or allow it with --write \
+                 {shown}",
+                name.escape_debug()
+            )),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => self.warn(format!(
+                "{shown} could run code outside the sandbox and cannot be renamed ({error}); \
+                 review it now"
+            )),
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! The exchange between the agent and the first process in the sandbox: instructions go in, and sockets come out.
+//!
+//! The command's variables travel in a file, so that none of them affects the shell and bubblewrap, which run outside.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
+use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd as _, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::net::UnixStream as BlockingStream;
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::net::{
+    RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
+    SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
+};
+use rustix::process::Pid;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncWriteExt as _, Interest};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
+
+use crate::error::Error;
+use crate::{Warn, failed, kernel};
+use evermint_agent::{Agent, Signals};
+use evermint_environment::files::PublicFiles;
+
+const INSTRUCTIONS: &str = "instructions";
+
+/// What the first process does before it becomes the command.
+#[derive(Default, Deserialize, Serialize)]
+pub(crate) struct Instructions {
+    pub(crate) variables: BTreeMap<String, String>,
+    /// Files, and the symbolic links to mount over them.
+    pub(crate) redirects: Vec<(PathBuf, PathBuf)>,
+    /// Files to create in the command's home, unless they exist.
+    pub(crate) home_files: Vec<(PathBuf, String)>,
+    /// The command line of the process that connects to published ports; empty if there are none.
+    pub(crate) connector: Vec<String>,
+}
+
+impl Instructions {
+    pub(crate) fn write(&self, files: &PublicFiles) -> Result<(), Error> {
+        let json = serde_json::to_vec(self).map_err(failed)?;
+        files.write_with_mode(INSTRUCTIONS, &json, 0o600)?;
+        Ok(())
+    }
+}
+
+/// The path of a socket can have only 107 bytes, so it is named through its open directory.
+fn socket_in(dir: &File) -> PathBuf {
+    format!("/proc/self/fd/{}/socket", dir.as_raw_fd()).into()
+}
+
+pub(crate) fn listen(dir: &Path) -> io::Result<UnixListener> {
+    UnixListener::bind(socket_in(&File::open(dir)?))
+}
+
+/// A sandbox whose first process waits for permission to become the command.
+pub(crate) struct Waiting {
+    pub(crate) program: Pid,
+    stream: UnixStream,
+}
+
+impl Waiting {
+    /// Also returns the `count` listeners that the process has opened in the sandbox.
+    pub(crate) async fn accept(
+        socket: UnixListener,
+        count: usize,
+    ) -> io::Result<(Self, Vec<TcpListener>)> {
+        let (stream, _) = socket.accept().await?;
+        let program = stream
+            .peer_cred()?
+            .pid()
+            .and_then(Pid::from_raw)
+            .ok_or(io::ErrorKind::NotFound)?;
+
+        let mut listeners = Vec::new();
+        for _ in 0..count {
+            listeners.push(TcpListener::from_std(
+                receive_socket(&stream).await?.into(),
+            )?);
+        }
+        Ok((Self { program, stream }, listeners))
+    }
+
+    /// Starts the command, and returns the channel to the connector.
+    pub(crate) async fn start(mut self, dir: &Path) -> io::Result<UnixStream> {
+        fs::remove_file(dir.join(INSTRUCTIONS))?;
+        self.stream.write_u8(0).await?;
+        Ok(self.stream)
+    }
+}
+
+/// Receives one message of [`send_socket`]. Fails if it carries no socket.
+pub(crate) async fn receive_socket(stream: &UnixStream) -> io::Result<OwnedFd> {
+    let receive = || {
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(
+            stream,
+            &mut [IoSliceMut::new(&mut [0])],
+            &mut control,
+            RecvFlags::empty(),
+        )?;
+
+        Ok(control.drain().find_map(|message| match message {
+            RecvAncillaryMessage::ScmRights(mut files) => files.next(),
+            _ => None,
+        }))
+    };
+
+    let socket = stream
+        .async_io(Interest::READABLE, receive)
+        .await?
+        .ok_or(io::ErrorKind::UnexpectedEof)?;
+    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
+    Ok(socket)
+}
+
+pub(crate) fn send_socket(
+    stream: &BlockingStream,
+    socket: Option<BorrowedFd<'_>>,
+) -> io::Result<()> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(socket.as_slice()));
+
+    sendmsg(
+        stream,
+        &[IoSlice::new(&[0])],
+        &mut control,
+        SendFlags::empty(),
+    )?;
+    Ok(())
+}
+
+/// Runs in the sandbox: opens listeners at `addresses`, hands them to the agent whose files are in `dir`, and replaces this
+/// process with `command`. Returns only if that fails.
+pub fn enter(dir: &Path, addresses: &[SocketAddr], command: &[String], warn: Warn) -> Error {
+    let [program, arguments @ ..] = command else {
+        return failed("the command is empty");
+    };
+
+    // The command would inherit ignored signals, but handlers are reset to the default.
+    match Signals::listen().and_then(|_| prepare(dir, addresses, warn)) {
+        Ok(variables) => Error::Agent(evermint_agent::Error::Command {
+            command: program.clone(),
+            source: Command::new(program).args(arguments).envs(variables).exec(),
+        }),
+        Err(error) => failed(error),
+    }
+}
+
+/// Returns the command's variables. Mounts and capabilities belong to a thread, so the same thread has to execute the command.
+fn prepare(
+    dir: &Path,
+    addresses: &[SocketAddr],
+    warn: Warn,
+) -> io::Result<BTreeMap<String, String>> {
+    let instructions: Instructions = serde_json::from_slice(&fs::read(dir.join(INSTRUCTIONS))?)?;
+
+    if let Err(error) = kernel::redirect(&instructions.redirects) {
+        warn(&format!(
+            "git cannot save settings such as a branch's upstream, because this system does not allow a private copy of \
+             .git/config: {error}"
+        ));
+    }
+    kernel::drop_capabilities()?;
+
+    for (path, content) in &instructions.home_files {
+        // The user may have mounted their own file there.
+        if let Ok(mut file) = File::create_new(path) {
+            file.write_all(content.as_bytes())?;
+        }
+    }
+
+    let mut stream = BlockingStream::connect(socket_in(&File::open(dir)?))?;
+    for address in addresses {
+        let listener = Agent::open_listener(*address).map_err(io::Error::other)?;
+        send_socket(&stream, Some(listener.as_fd()))?;
+    }
+    stream.read_exact(&mut [0])?;
+
+    if !instructions.connector.is_empty() {
+        // The shell exits immediately, so that the command does not inherit a child that it never started.
+        Command::new("/bin/sh")
+            .args(["-c", r#"exec 3<&0; "$@" <&3 &"#, "sh"])
+            .args(&instructions.connector)
+            .stdin(OwnedFd::from(stream))
+            .stdout(Stdio::null())
+            .process_group(0)
+            .status()?;
+    }
+    Ok(instructions.variables)
+}

@@ -1,0 +1,110 @@
+//! The home directory of an isolated command.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+
+use aws_lc_rs::digest::{SHA256, digest};
+
+use crate::error::Error;
+use crate::failed;
+use crate::mounts::{Mount, Mounts};
+use crate::paths::{Entry, resolve};
+
+/// Where an isolated command's home directory is stored.
+#[derive(Clone, Debug, Default)]
+pub enum Home {
+    /// In memory, until the command exits.
+    #[default]
+    Temporary,
+    /// In the user's state directory, separately for each project.
+    PerProject,
+    /// In this directory.
+    Directory(PathBuf),
+}
+
+impl Home {
+    pub(crate) fn directory(&self, project: &Path, users_home: &Path) -> Option<PathBuf> {
+        match self {
+            Self::Temporary => None,
+            Self::Directory(dir) => Some(dir.clone()),
+            Self::PerProject => {
+                let hash = digest(&SHA256, project.as_os_str().as_encoded_bytes());
+                let name = project.file_name().unwrap_or_default().to_string_lossy();
+                let name = format!("{name:.40}-{}", hex::encode(&hash.as_ref()[..12]));
+                Some(all_project_homes(users_home).join(name))
+            }
+        }
+    }
+}
+
+/// The user's home directory, as the environment names it.
+pub(crate) fn of_user() -> PathBuf {
+    let home = std::env::home_dir().filter(|home| home.is_absolute() && home.parent().is_some());
+    home.unwrap_or_else(|| "/home/sandbox".into())
+}
+
+/// The path in an environment variable. As in the XDG Base Directory Specification, a relative path is ignored.
+pub(crate) fn path_variable(name: &str) -> Option<PathBuf> {
+    std::env::var_os(name)
+        .map(PathBuf::from)
+        .filter(|path| path.is_absolute())
+}
+
+pub(crate) fn all_project_homes(users_home: &Path) -> PathBuf {
+    let state = path_variable("XDG_STATE_HOME").unwrap_or_else(|| users_home.join(".local/state"));
+    state.join("evermint/homes")
+}
+
+pub(crate) fn create(dir: &Path) -> Result<(), Error> {
+    let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+    created.map_err(|error| {
+        failed(format!(
+            "cannot create the home directory {}: {error}",
+            dir.display()
+        ))
+    })
+}
+
+/// Moves aside whatever an earlier command left where this run needs a mount point in the kept home `dir`.
+///
+/// bubblewrap would follow a link there, and so put a mount, or the cover of a secret, somewhere else.
+pub(crate) fn clear_mount_points(dir: &Path, mounts: &mut Mounts) -> Result<(), Error> {
+    let home = mounts.home.clone();
+    if mounts.shows(&home) {
+        return Ok(());
+    }
+
+    for (at, mount) in mounts.directly_in(&home) {
+        let Ok(relative) = at.strip_prefix(&home) else {
+            continue;
+        };
+        let point = dir.join(relative);
+
+        let obstacle = match (resolve(&point).links.into_iter().next(), &mount) {
+            (Some((link, target)), Mount::Link(wanted)) if link == point && target == *wanted => {
+                // Older versions of bubblewrap fail if the link exists.
+                mounts.remove(&at);
+                continue;
+            }
+            (Some((link, _)), _) => link,
+            (None, _) if fits(&point, &mount) => continue,
+            (None, _) => point,
+        };
+        Entry::at(&obstacle)
+            .and_then(|entry| entry.quarantine())
+            .map_err(|error| failed(format!("cannot move {obstacle:?} out of the way: {error}")))?;
+    }
+    Ok(())
+}
+
+fn fits(point: &Path, mount: &Mount) -> bool {
+    let Ok(existing) = fs::metadata(point) else {
+        return true;
+    };
+    match mount {
+        Mount::Read(source) | Mount::Write(source) => source.is_dir() == existing.is_dir(),
+        Mount::Link(_) => false,
+        Mount::Directory | Mount::Tmpfs | Mount::Dev | Mount::Proc => existing.is_dir(),
+    }
+}

@@ -1,0 +1,174 @@
+//! Runs a command in its own namespaces, with bubblewrap.
+//!
+//! `plan` decides what the command sees, and `guard` protects the files that would run outside the sandbox later.
+//!
+//! The sandbox's network has only a loopback interface. This program runs there first: it opens the agent's ports, hands them
+//! to the agent (`handover`), and becomes the command. So the command gets the same proxy settings as without isolation, and
+//! its requests pass through no extra relay.
+
+mod browser;
+mod bubblewrap;
+mod error;
+mod git;
+mod guard;
+mod handover;
+mod home;
+mod installers;
+#[cfg_attr(not(target_os = "linux"), path = "unsupported.rs")]
+mod kernel;
+mod mounts;
+mod paths;
+mod plan;
+mod ports;
+mod project;
+mod tools;
+
+use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+pub use bubblewrap::{Unavailable, check_isolation};
+use guard::Guard;
+use guard::standby::Standby;
+pub use guard::standby::clean_up;
+use handover::Waiting;
+pub use handover::enter;
+pub use home::Home;
+use plan::Plan;
+pub use ports::{PublishedPort, connect_published_ports};
+use rustix::process::Pid;
+use tokio::sync::Mutex;
+use tokio::task::JoinSet;
+
+pub use error::Error;
+use evermint_agent::{Agent, Signals};
+use evermint_environment::files::PublicFiles;
+
+/// Shows a warning to the user. It is never called while the command may be drawing on the terminal.
+pub type Warn = fn(&str);
+
+/// What an isolated command gets in addition to its project, the system and the installed tools.
+#[derive(Clone, Default)]
+pub struct Isolation {
+    /// Paths that it can read.
+    pub read: Vec<PathBuf>,
+    /// Paths that it can change.
+    pub write: Vec<PathBuf>,
+    /// Where its home directory is stored.
+    pub home: Home,
+    /// Additional environment variables.
+    pub variables: BTreeMap<String, String>,
+    /// Its ports that the user can connect to.
+    pub published: Vec<PublishedPort>,
+    /// Files and directories that it cannot read, whatever else is mounted.
+    pub hidden: Vec<PathBuf>,
+    /// Directories that appear empty, except for paths inside them that are mounted explicitly.
+    pub covered: Vec<PathBuf>,
+}
+
+impl Isolation {
+    /// Like [`run`](evermint_agent::run()), but in a sandbox.
+    ///
+    /// `entry` are the arguments that make this program call [`enter`]. With `--step=connect` after them it has to call
+    /// [`connect_published_ports`], and with `--step=clean-up` it has to call [`clean_up`].
+    ///
+    /// # Errors
+    /// If the sandbox cannot be set up. The command has not run then.
+    pub async fn run(
+        &self,
+        agent: &Agent,
+        entry: &[&str],
+        command: &[String],
+        signals: &mut Signals,
+        warn: Warn,
+    ) -> Result<i32, Error> {
+        let mut published = Vec::new();
+        for port in &self.published {
+            published.push((port.listen().await?, port.sandbox));
+        }
+
+        // The command sees only the subdirectory.
+        let scratch = tempfile::Builder::new()
+            .prefix("evermint-files-")
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir()
+            .map_err(failed)?;
+        let files = PublicFiles::create(&scratch.path().join("public"))?;
+        let Plan {
+            mut launch,
+            mut guard,
+        } = Plan::new(self, agent, &files, entry, command, warn)?;
+
+        let services = agent
+            .local_services()
+            .map(|service| (service.address(), service));
+        let services = BTreeMap::from_iter(services);
+        let own = [agent.address(), agent.local_address()];
+        launch
+            .args(own.iter().chain(services.keys()).map(ToString::to_string))
+            .arg("--")
+            .args(command);
+
+        let socket = handover::listen(&files.dir).map_err(failed)?;
+        let child = Pid::from_child(&launch.spawn().map_err(failed)?);
+        let (sandbox, listeners) = tokio::select! {
+            biased;
+            accepted = Waiting::accept(socket, own.len() + services.len()) => {
+                accepted.map_err(failed)?
+            }
+            () = signals.wait_for_exit(child) => {
+                return Err(failed(Unavailable::after_failure("see the message above")));
+            }
+        };
+
+        let program = sandbox.program;
+        let standby =
+            Standby::start(&guard, program, scratch.path(), entry, warn).map_err(failed)?;
+        let connector = Arc::new(Mutex::new(sandbox.start(&files.dir).await.map_err(failed)?));
+
+        let mut listeners = listeners.into_iter();
+        let (Some(proxy), Some(local)) = (listeners.next(), listeners.next()) else {
+            unreachable!("the sandbox has sent a listener for each address");
+        };
+        agent.serve_namespace(proxy, local);
+
+        let mut relays = JoinSet::new();
+        for (service, listener) in services.into_values().zip(listeners) {
+            relays.spawn(ports::forward_out(agent.task_spawner(), listener, service));
+        }
+        for (listener, port) in published {
+            relays.spawn(ports::forward_in(
+                agent.task_spawner(),
+                listener,
+                port,
+                Arc::clone(&connector),
+            ));
+        }
+
+        let status = supervise_guarded(child, program, signals, &mut guard).await;
+        standby.finish(guard, warn);
+        Ok(status)
+    }
+}
+
+/// The checks run in this task, because `supervise` reaps every child and would take the exit status of the guard's git.
+async fn supervise_guarded(
+    child: Pid,
+    program: Pid,
+    signals: &mut Signals,
+    guard: &mut Guard,
+) -> i32 {
+    let mut running = std::pin::pin!(signals.supervise(child, program));
+    loop {
+        match tokio::time::timeout(guard::CHECK_INTERVAL, &mut running).await {
+            Ok(status) => return status,
+            Err(_) => guard.check(),
+        }
+    }
+}
+
+fn failed(cause: impl ToString) -> Error {
+    Error::Isolation(cause.to_string())
+}

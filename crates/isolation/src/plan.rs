@@ -1,0 +1,257 @@
+//! Decides which files and variables an isolated command gets.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use crate::error::Error;
+use crate::git::{self, ActiveSetting, Git};
+use crate::guard::Guard;
+use crate::handover::Instructions;
+use crate::mounts::{Mount, Mounts, UNREADABLE};
+use crate::project::Project;
+use crate::{Isolation, Warn, browser, bubblewrap, failed, home, tools};
+use evermint_agent::Agent;
+use evermint_environment::files::PublicFiles;
+use evermint_environment::process_variables;
+
+/// The variables that the command inherits, in addition to `LC_*`.
+#[rustfmt::skip]
+const INHERITED: &[&str] = &[
+    // The terminal, the language and the user
+    "CI", "COLORTERM", "COLUMNS", "DO_NOT_TRACK", "EDITOR", "FORCE_COLOR", "LANG", "LANGUAGE", "LINES", "LOGNAME", "NO_COLOR",
+    "PAGER", "PATH", "SHELL", "TERM", "TERM_PROGRAM", "TZ", "USER",
+    "EMAIL", "GIT_AUTHOR_EMAIL", "GIT_AUTHOR_NAME", "GIT_COMMITTER_EMAIL", "GIT_COMMITTER_NAME",
+    // The selected versions of tools
+    "CONDA_DEFAULT_ENV", "CONDA_EXE", "CONDA_PREFIX", "GEM_HOME", "GEM_PATH", "GOROOT", "GOTOOLCHAIN", "JAVA_HOME",
+    "NODENV_VERSION", "PYENV_VERSION", "RBENV_VERSION", "RUSTUP_TOOLCHAIN", "UV_PYTHON", "VIRTUAL_ENV",
+];
+
+/// Where this program is mounted in the sandbox.
+const OWN_PROGRAM: &str = "/run/isolation/evermint";
+
+pub(crate) struct Plan {
+    /// The command line that starts the sandbox, up to the addresses for `enter`.
+    pub(crate) launch: Command,
+    pub(crate) guard: Guard,
+}
+
+impl Plan {
+    /// The parent directory of `files` has to be private to this run.
+    pub(crate) fn new(
+        options: &Isolation,
+        agent: &Agent,
+        files: &PublicFiles,
+        entry: &[&str],
+        command: &[String],
+        warn: Warn,
+    ) -> Result<Self, Error> {
+        let scratch = files.dir.parent().expect("the files are in a subdirectory");
+
+        // Writable mounts come first, because nothing inside them is trusted in the later steps.
+        let mut mounts = Mounts::new(&home::of_user());
+        let mut project = Project::mount(options, &mut mounts)?;
+        let git = Git {
+            program: tools::find_trusted("git", &mounts),
+            scratch: scratch.to_owned(),
+        };
+        project.mount_repository(&git, &mut mounts, warn);
+        project.warn_of_exposure(&mounts, warn);
+
+        let mut instructions = Instructions {
+            variables: environment(options, agent, files)?,
+            ..Instructions::default()
+        };
+        let program = command.first().map_or("", String::as_str);
+        let tool_secrets = tools::mount(&mut mounts, &mut instructions.variables, program);
+        browser::trust_agent(files, &mut mounts)?;
+
+        let settings = git_settings(&git, &project, warn);
+        configure_git(
+            &settings,
+            &project,
+            agent,
+            files,
+            &mut mounts,
+            &mut instructions,
+        )?;
+        if !mounts.shows(&mounts.home)
+            && let Some(state) = claude_code_state(&instructions.variables, program)
+        {
+            instructions
+                .home_files
+                .push((mounts.home.join(".claude.json"), state));
+        }
+
+        hide_tool_secrets(&tool_secrets, &project, files, &mut mounts)?;
+        hide_own_files(options, agent, &project, &mut mounts)?;
+        mounts.hide(scratch, Path::new(UNREADABLE));
+
+        let guard = Guard::new(&project, &git, &settings, &mut mounts, warn).map_err(failed)?;
+        instructions.redirects = guard.redirects();
+
+        mounts.bind(&files.dir, Mount::Read);
+        mounts.insert(
+            OWN_PROGRAM,
+            Mount::Read(std::env::current_exe().map_err(failed)?),
+        );
+        if let Some(dir) = &project.kept_home {
+            home::clear_mount_points(dir, &mut mounts)?;
+        }
+
+        if !options.published.is_empty() {
+            let words = [&[OWN_PROGRAM], entry, &["--step=connect", "/"]].concat();
+            instructions.connector = words.into_iter().map(str::to_owned).collect();
+        }
+        instructions.write(files)?;
+
+        let mut launch =
+            bubblewrap::command(&mounts, &project.working_dir, scratch).map_err(failed)?;
+        launch.arg(OWN_PROGRAM).args(entry).arg(&files.dir);
+        Ok(Self { launch, guard })
+    }
+}
+
+fn environment(
+    options: &Isolation,
+    agent: &Agent,
+    files: &PublicFiles,
+) -> Result<BTreeMap<String, String>, Error> {
+    let mut inherited = process_variables();
+    inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.starts_with("LC_"));
+    inherited.insert("HOME".to_owned(), home::of_user().display().to_string());
+    inherited.extend(options.variables.clone());
+
+    let set = agent.environment_in(inherited.clone(), files)?;
+
+    let replaced = agent.replaced_variables();
+    inherited.retain(|name, _| !replaced.contains(name));
+    inherited.extend(set);
+    Ok(inherited)
+}
+
+fn git_settings(git: &Git, project: &Project, warn: Warn) -> Vec<ActiveSetting> {
+    git.active_settings(&project.root).unwrap_or_else(|error| {
+        if project.repository.is_some() && git.program.is_some() {
+            warn(&format!(
+                "the command runs without your git settings: {error}"
+            ));
+        }
+        Vec::new()
+    })
+}
+
+fn configure_git(
+    settings: &[ActiveSetting],
+    project: &Project,
+    agent: &Agent,
+    files: &PublicFiles,
+    mounts: &mut Mounts,
+    instructions: &mut Instructions,
+) -> Result<(), Error> {
+    let preferences = git::user::preferences(settings, mounts);
+    let system = git::user::system_with_https(&agent.git_hosts()) + &preferences;
+    let system = files.write("gitconfig", system.as_bytes())?;
+    instructions
+        .variables
+        .entry("GIT_CONFIG_SYSTEM".to_owned())
+        .or_insert(system);
+
+    // `git config --global` and git libraries look only in the home. In a kept home, the copy would become stale.
+    if project.kept_home.is_none() && !mounts.shows(&mounts.home) && !preferences.is_empty() {
+        instructions
+            .home_files
+            .push((mounts.home.join(".gitconfig"), preferences));
+    }
+    Ok(())
+}
+
+/// The first `~/.claude.json`, if Claude Code is installed and gets an API key.
+///
+/// In an empty home, Claude Code exits unless it can reach Anthropic's own hosts, and then advises against using the key.
+fn claude_code_state(variables: &BTreeMap<String, String>, program: &str) -> Option<String> {
+    if !Path::new(program).ends_with("claude") {
+        tools::find("claude", variables.get("PATH")?).next()?;
+    }
+
+    // It recognizes a key by its last 20 characters.
+    let key = variables.get("ANTHROPIC_API_KEY")?;
+    let approved = key.get(key.len().saturating_sub(20)..)?;
+    let state = serde_json::json!({
+        "hasCompletedOnboarding": true,
+        "customApiKeyResponses": { "approved": [approved], "rejected": [] },
+    });
+    Some(state.to_string())
+}
+
+/// Tools fail if they cannot open or parse their settings, so those appear empty.
+fn hide_tool_secrets(
+    secrets: &BTreeSet<PathBuf>,
+    project: &Project,
+    files: &PublicFiles,
+    mounts: &mut Mounts,
+) -> Result<(), Error> {
+    let empty_text = files.write("empty", b"")?;
+    let empty_json = files.write("empty.json", b"{}")?;
+
+    for secret in secrets.iter().flat_map(|path| path.canonicalize()) {
+        if !project
+            .chosen_paths()
+            .any(|chosen| secret.starts_with(chosen))
+        {
+            let is_json = secret.ends_with("conda-meta/state")
+                || secret.extension().is_some_and(|end| end == "json");
+            mounts.hide(
+                &secret,
+                Path::new(if is_json { &empty_json } else { &empty_text }),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Hides Evermint's keys, credentials and data, and the homes of other projects.
+fn hide_own_files(
+    options: &Isolation,
+    agent: &Agent,
+    project: &Project,
+    mounts: &mut Mounts,
+) -> Result<(), Error> {
+    let refuse = |path: &Path| {
+        failed(format!(
+            "{} holds Evermint's own keys or data, which an isolated command never sees; use the directory of a project",
+            path.display()
+        ))
+    };
+
+    let always = [
+        home::all_project_homes(&mounts.home),
+        "/etc/evermint".into(),
+        "/var/lib/evermint".into(),
+    ];
+    for dir in options
+        .covered
+        .iter()
+        .chain(&always)
+        .flat_map(|dir| dir.canonicalize())
+    {
+        if project.working_dir == dir {
+            return Err(refuse(&dir));
+        }
+        mounts.hide(&dir, Path::new(UNREADABLE));
+    }
+
+    for path in options
+        .hidden
+        .iter()
+        .chain([&agent.key_file()])
+        .flat_map(|path| path.canonicalize())
+    {
+        let mut chosen = project.chosen_paths().chain([&project.working_dir]);
+        if path.is_dir() && chosen.any(|chosen| chosen.starts_with(&path)) {
+            return Err(refuse(&path));
+        }
+        mounts.hide(&path, Path::new(UNREADABLE));
+    }
+    Ok(())
+}

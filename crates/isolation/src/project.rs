@@ -1,0 +1,255 @@
+//! Finds the project around the working directory, and mounts it with the paths that the user has named.
+//!
+//! An earlier command may have written any file in the project. A pointer in such a file, such as a `.git` file or a symbolic
+//! link, therefore never adds a mount unless something outside the project confirms it.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use crate::error::Error;
+use crate::git::{self, Git};
+use crate::mounts::{Mount, Mounts};
+use crate::paths::{Resolved, entries, read_regular, resolve};
+use crate::{Isolation, Warn, failed, guard, home};
+
+/// All paths are real paths.
+pub(crate) struct Project {
+    pub(crate) working_dir: PathBuf,
+    /// The top of the checkout, or the working directory if there is none.
+    pub(crate) root: PathBuf,
+    /// The directory with the repository's objects and configuration.
+    pub(crate) repository: Option<PathBuf>,
+    /// The paths of `--read`.
+    pub(crate) read: Vec<PathBuf>,
+    /// The paths of `--write`.
+    pub(crate) write: Vec<PathBuf>,
+    /// The directory that holds the command's home, unless that is temporary.
+    pub(crate) kept_home: Option<PathBuf>,
+}
+
+impl Project {
+    pub(crate) fn mount(options: &Isolation, mounts: &mut Mounts) -> Result<Self, Error> {
+        let working_dir = std::env::current_dir()
+            .map_err(|error| failed(format!("cannot find the working directory: {error}")))?;
+        let root = root_of(&working_dir, mounts).to_owned();
+
+        let locate = |path: &PathBuf| resolve(&working_dir.join(path));
+        let read: Vec<_> = options.read.iter().map(locate).collect();
+        let write: Vec<_> = options.write.iter().map(locate).collect();
+        let home = options
+            .home
+            .directory(&root, &mounts.home)
+            .as_ref()
+            .map(locate);
+        let project = Self {
+            read: read.iter().map(|path| path.real.clone()).collect(),
+            write: write.iter().map(|path| path.real.clone()).collect(),
+            kept_home: home.as_ref().map(|path| path.real.clone()),
+            repository: None,
+            working_dir,
+            root,
+        };
+
+        project.check_working_dir(mounts)?;
+        for path in read.iter().chain(&write).chain(&home) {
+            project.check_links(path)?;
+        }
+
+        if let Some(dir) = &project.kept_home {
+            home::create(dir)?;
+            mounts.insert(mounts.home.clone(), Mount::Write(dir.clone()));
+        }
+        mounts.bind(&project.root, project.access());
+        if project
+            .read
+            .iter()
+            .any(|path| path.starts_with(&project.root) && project.working_dir.starts_with(path))
+        {
+            mounts.bind(&project.working_dir, Mount::Write);
+        }
+
+        for path in write {
+            // Naming a protected file only lifts its protection. It may not exist yet, and a mount point could not be replaced.
+            let only_lifts =
+                guard::is_protected_name(&path.real) && mounts.shows_writable(&path.real);
+            if !only_lifts {
+                mounts.add(existing(path)?, Mount::Write);
+            }
+        }
+        for path in read {
+            mounts.add(existing(path)?, Mount::Read);
+        }
+        Ok(project)
+    }
+
+    /// `--read .` makes the whole project read-only.
+    fn access(&self) -> fn(PathBuf) -> Mount {
+        if self.read.contains(&self.working_dir) {
+            Mount::Read
+        } else {
+            Mount::Write
+        }
+    }
+
+    /// The project and the paths that the user has named.
+    pub(crate) fn chosen_paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.read.iter().chain(self.writable_paths())
+    }
+
+    fn writable_paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.write.iter().chain(&self.kept_home).chain([&self.root])
+    }
+
+    fn check_working_dir(&self, mounts: &Mounts) -> Result<(), Error> {
+        let dir = &self.working_dir;
+        if self.read.contains(dir) || self.write.contains(dir) {
+            return Ok(());
+        }
+
+        // An earlier command may have replaced a subdirectory with a link, which the user's shell then followed.
+        if let Some(entered) = home::path_variable("PWD").map(|path| resolve(&path))
+            && entered.real == *dir
+            && let Some(link) = mounts.link_out_of_checkout(&entered)
+        {
+            return Err(failed(format!(
+                "{link:?} is a link out of its checkout, so the command would get {dir:?}; confirm with --write ."
+            )));
+        }
+
+        if mounts.is_too_broad(dir) {
+            return Err(failed(format!(
+                "it would have access to all of {}, including any credentials and sockets there; \
+                 start it in the directory of a project, or confirm with --write .",
+                dir.display()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Refuses a path that leaves a writable directory through a link, which an earlier command may have planted.
+    fn check_links(&self, path: &Resolved) -> Result<(), Error> {
+        for (link, _) in &path.links {
+            let escapes = |dir: &PathBuf| link.starts_with(dir) && !path.real.starts_with(dir);
+            if !path.real.starts_with(&self.root) && self.writable_paths().any(escapes) {
+                return Err(failed(format!(
+                    "{} leads to {:?} by a link that the command can change; name that path if you mean it",
+                    link.display(),
+                    path.real
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn warn_of_exposure(&self, mounts: &Mounts, warn: Warn) {
+        for dir in self
+            .write
+            .iter()
+            .chain(&self.kept_home)
+            .filter(|dir| mounts.home.starts_with(dir))
+        {
+            warn(&format!(
+                "the command can change your files and programs in {}, and so escape isolation; \
+                 --keep-home gives it a separate home",
+                dir.display()
+            ));
+        }
+
+        let exposed = self
+            .chosen_paths()
+            .flat_map(|path| mounts.credentials_in(path));
+        let mut exposed: Vec<_> = exposed.map(|path| path.display().to_string()).collect();
+        exposed.sort();
+        exposed.dedup();
+
+        if !exposed.is_empty() {
+            warn(&format!(
+                "the command can read any credentials in {}",
+                exposed.join(", ")
+            ));
+        }
+    }
+
+    /// Mounts the repository of a linked worktree or a submodule, which is outside the checkout.
+    pub(crate) fn mount_repository(&mut self, git: &Git, mounts: &mut Mounts, warn: Warn) {
+        let Some(git_dir) = git::directory_of(&self.root) else {
+            return;
+        };
+        let repository = git::common_directory(&git_dir);
+
+        if !mounts.shows(repository) || !repository.starts_with(&self.root) {
+            let is_of_home =
+                repository == mounts.home.join(".git") || mounts.is_too_broad(repository);
+            let is_ours = !is_of_home && self.is_checkout_of(&git_dir, git);
+
+            if is_ours && !self.read.iter().any(|path| path == repository) {
+                mounts.bind(repository, self.access());
+            } else if !mounts.shows(repository) {
+                return warn(&format!(
+                    "git will not work, because .git points to {repository:?}, outside the project; \
+                     if you set that up, add the path with --write"
+                ));
+            }
+        }
+
+        let objects = repository.join("objects");
+        let alternates = read_regular(&objects.join("info/alternates")).unwrap_or_default();
+        for line in String::from_utf8_lossy(&alternates).lines() {
+            let borrowed = resolve(&objects.join(line)).real;
+            if !mounts.shows(&borrowed) && borrowed.join("pack").is_dir() {
+                warn(&format!(
+                    "the repository borrows objects from {borrowed:?}; if you set that up, add the path with --read"
+                ));
+            }
+        }
+        self.repository = Some(repository.to_owned());
+    }
+
+    /// Whether a git directory outside the project points back to it.
+    fn is_checkout_of(&self, git_dir: &Path, git: &Git) -> bool {
+        if git_dir.starts_with(&self.root) {
+            return false;
+        }
+        if git::common_directory(git_dir) != git_dir {
+            return git::linked_checkout(git_dir).as_ref() == Some(&self.root);
+        }
+
+        let config = read_regular(&git_dir.join("config")).and_then(|text| git.parse(&text));
+        config.unwrap_or_default().iter().any(|setting| {
+            let checkout = resolve(&git_dir.join(&setting.value));
+            setting.key == "core.worktree"
+                && checkout.links.is_empty()
+                && checkout.real == self.root
+        })
+    }
+}
+
+fn root_of<'a>(working_dir: &'a Path, mounts: &Mounts) -> &'a Path {
+    let Some(checkout) = mounts.checkout_of(working_dir) else {
+        return working_dir;
+    };
+
+    // Some people keep `~/.config` in git, and a shared directory may hold somebody else's repository.
+    let owner = |path: &Path| path.symlink_metadata().map(|metadata| metadata.uid()).ok();
+    let is_project = git::directory_of(checkout).is_some()
+        && owner(&checkout.join(".git")) == owner(working_dir)
+        && checkout != mounts.home.join(".config")
+        && mounts.credentials_in(checkout).next().is_none();
+    if is_project { checkout } else { working_dir }
+}
+
+fn existing(path: Resolved) -> Result<Resolved, Error> {
+    match path.real.metadata() {
+        Ok(_) => Ok(path),
+        Err(error) => Err(failed(format!("{}: {error}", path.real.display()))),
+    }
+}
+
+/// The git directory and the checkout of each linked worktree that exists on the host.
+pub(crate) fn worktrees(repository: &Path) -> impl Iterator<Item = (PathBuf, PathBuf)> + use<> {
+    entries(&repository.join("worktrees")).filter_map(|entry| {
+        let git_dir = entry.path();
+        let checkout = resolve(&git::linked_checkout(&git_dir)?).real;
+        (git::directory_of(&checkout)? == git_dir).then_some((git_dir, checkout))
+    })
+}
