@@ -8,12 +8,13 @@ use std::sync::Arc;
 use evermint_core::credential::{Credential, Reason, RefreshConfig};
 use evermint_core::derived::Derivation;
 use evermint_core::granted::{Granted, Scopes};
+use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, FailureKind, MintOrder, Minted, SealedMint,
 };
 use evermint_core::secret::{Sealed, Secret};
 use evermint_core::shared_grant::GrantToken;
-use evermint_core::spent::{Fingerprint, REFRESH_TOKEN, SOLE_TOKEN};
+use evermint_core::spent::{Fingerprint, REFRESH_TOKEN};
 use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::millis;
 use evermint_core::version::Feature;
@@ -294,7 +295,7 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
         Some(_) => return None,
         None => refresh_token::of(&secrets(app, credential).ok()?)?,
     };
-    if !token.expose().starts_with(SOLE_TOKEN.as_bytes()) {
+    if !matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)) {
         return app
             .keyring()
             .fingerprint(None, &token)
@@ -303,9 +304,12 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
     }
 
     // Each login stores the same access token with its own expiry, so that is left out.
-    let timeless = Secret::new([SOLE_TOKEN.as_bytes(), b":", minted.token.expose()].concat());
+    let timeless = LoginMaterial::AccessToken(LoginAccessToken {
+        token: minted.token.clone(),
+        expires_at: None,
+    });
     app.keyring()
-        .fingerprint(None, &timeless)
+        .fingerprint(None, &timeless.encode())
         .ok()
         .map(GrantToken::Access)
 }

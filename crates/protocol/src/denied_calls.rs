@@ -29,6 +29,7 @@ impl DeniedCallGroups {
         if self.0.len() >= KINDS_MAX && !self.0.contains_key(&kind) {
             let by = Origin {
                 who: OTHERS.to_owned(),
+                name: String::new(),
                 from: String::new(),
                 replica: kind.0.replica,
             };
@@ -71,6 +72,7 @@ mod tests {
     fn call(n: usize, since: u64) -> (Origin, RefusedCalls) {
         let by = Origin {
             who: format!("caller {n}"),
+            name: String::new(),
             from: "10.0.0.1".to_owned(),
             replica: ReplicaId(1),
         };

@@ -21,6 +21,15 @@ pub(crate) fn mint_result(mint: &v1::MintEvent) -> String {
     }
 }
 
+/// A caller, with the name of the person if that is known.
+pub fn caller(who: &str, name: &str) -> String {
+    if name.is_empty() {
+        who.to_owned()
+    } else {
+        format!("{who} ({name})")
+    }
+}
+
 /// The event, its object and its result.
 pub fn summary(record: &v1::AuditRecord) -> (String, String, Cell) {
     match &record.event {

@@ -130,6 +130,7 @@ mod tests {
                 at: UnixMs(5),
                 by: Some(Origin {
                     who: "admin-token:admin".to_owned(),
+                    name: String::new(),
                     from: "::1".to_owned(),
                     replica: ReplicaId(1),
                 }),

@@ -1,5 +1,6 @@
 //! Connections, and the problems of connectors and webhooks, for `doctor`, `explain` and the console.
 
+use evermint_core::change::ChangeState;
 use evermint_proto::v1;
 
 use crate::page::{Cell, Tone};
@@ -35,7 +36,7 @@ impl Finding {
     }
 }
 
-/// One finding for each cause.
+/// One finding for each cause, and one for a pending change.
 pub fn of_connector(connector: &v1::Connector) -> Vec<Finding> {
     let (name, all) = (
         placed(&connector.workspace, &connector.name),
@@ -65,7 +66,12 @@ pub fn of_connector(connector: &v1::Connector) -> Vec<Finding> {
             is_serious: problem.serious,
         }
     });
-    findings.collect()
+    let pending = connector.change_pending.then(|| Finding {
+        text: format!("connector {name}: {}", ChangeState::Pending.description()),
+        remedy: ChangeState::Pending.remedy().to_owned(),
+        is_serious: false,
+    });
+    findings.chain(pending).collect()
 }
 
 /// `None` if its events arrive.

@@ -6,6 +6,7 @@ use evermint_proto::v1::mint_event::End;
 use serde::Serialize;
 
 use crate::audit::mint_result;
+use crate::changes;
 use crate::page::{Cell, Page, Tone, span};
 use crate::words::name;
 
@@ -217,12 +218,16 @@ impl Explanation {
             ),
             None => "none yet".to_owned(),
         };
-        vec![
+        let mut fields = vec![
             ("since", page.when(refresh.since_ms)),
             ("token", token),
             ("waits for", self.waits(page)),
             ("owner", self.owner.clone()),
-        ]
+        ];
+        if let Some(state) = changes::untested(refresh) {
+            fields.push(("change", state.description().to_owned()));
+        }
+        fields
     }
 
     /// The time and the result of each mint, the newest first.

@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod calls;
 pub mod chain;
+pub mod changes;
 pub mod cluster;
 pub mod connectors;
 pub mod explain;

@@ -77,7 +77,7 @@ struct AuditListArgs {
     /// Only events of this kind.
     #[arg(long, value_enum)]
     kind: Option<EventKindArg>,
-    /// Only events of callers whose name starts with this text: admin-token, sandbox:ID.
+    /// Only events of callers whose name starts with this text: admin-token, sandbox:ID, or an email address.
     #[arg(long, value_name = "NAME")]
     who: Option<String>,
     /// Show records after this log position, oldest first. By default, the newest records are shown.

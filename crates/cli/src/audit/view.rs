@@ -1,7 +1,7 @@
 //! The audit trail.
 
 use evermint_proto::v1;
-use evermint_report::audit::summary;
+use evermint_report::audit::{caller, summary};
 use evermint_report::chain::{Chains, RecordChain};
 use evermint_report::page::{Cell, Page, Row, Tone, absolute};
 
@@ -10,8 +10,8 @@ use crate::common::out::Render;
 pub(crate) fn row(record: &v1::AuditRecord, _: &Page) -> Row {
     let (event, object, result) = summary(record);
     let caller = match &record.by {
-        Some(by) if by.from.is_empty() => by.who.as_str().into(),
-        Some(by) => format!("{} from {}", by.who, by.from).into(),
+        Some(by) if by.from.is_empty() => caller(&by.who, &by.name).into(),
+        Some(by) => format!("{} from {}", caller(&by.who, &by.name), by.from).into(),
         None => Cell::none(),
     };
     vec![

@@ -1,6 +1,7 @@
 //! What the commands share: calls, options, values and output.
 
 pub mod context;
+pub mod deletion;
 pub mod gateways;
 pub mod labels;
 mod lists;
@@ -21,7 +22,7 @@ use evermint_proto::Method;
 use tokio::time::Instant;
 
 use crate::common::context::ClientContext;
-use crate::common::view::{Deletion, Deletions};
+pub use crate::common::deletion::delete_all;
 
 /// Interval between checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
@@ -121,25 +122,4 @@ pub fn only_key(provider: &str, keys: impl IntoIterator<Item = String>) -> Resul
             keys.join(", ")
         ))),
     }
-}
-
-/// Deletes objects one after the other. `result` returns whether an object existed, and the position of the write.
-pub async fn delete_all<M: Method>(
-    client: &ClientContext,
-    kind: &'static str,
-    names: Vec<String>,
-    request: impl Fn(String) -> M,
-    result: impl Fn(M::Response) -> (bool, u64),
-) -> Result<Deletions> {
-    let mut deletions = Vec::new();
-    for name in names {
-        let (deleted, position) = result(client.gateways.write(request(name.clone())).await?);
-        deletions.push(Deletion {
-            name,
-            deleted,
-            position,
-            revocations: Vec::new(),
-        });
-    }
-    Ok(Deletions { kind, deletions })
 }

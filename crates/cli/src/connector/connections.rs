@@ -5,10 +5,8 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::Args;
 use evermint_process::duration::Time;
-use evermint_process::exit::{NO_OUTCOME, success_if};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
-use evermint_proto::v1::revocation::State;
 use evermint_proto::v1::rotate_credential_response::Outcome;
 
 use crate::common::context::ClientContext;
@@ -17,7 +15,7 @@ use crate::common::view::{Deletion, Deletions};
 use crate::common::{GetArgs, PAGE, all_pages};
 use crate::provider::consent::ConsentArgs;
 use crate::refresh::mint_outcome::MintOutcome;
-use crate::refresh::revocation::{ended, has_failed};
+use crate::refresh::revocation::{ended, exit_code, of_earlier_deletion};
 
 /// How long the gateway waits for a mint. It is shorter than the default of --deadline.
 const MINT_WAIT: Time = Time::secs(20);
@@ -120,17 +118,26 @@ pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> 
     let request = v1::DeleteConnectionRequest {
         keep_grant: args.no_revoke,
         workspace: client.workspace.clone(),
-        connector,
+        connector: connector.clone(),
         user: user.clone(),
     };
     let answer = client.gateways.write(request).await?;
-    let revocations = match answer.deleted && answer.revoking {
-        true => ended(answer.position, args.wait.unwrap_or_default().get(), client).await?,
-        false => Vec::new(),
+
+    let bound = args.wait.unwrap_or_default().get();
+    let revocations = if answer.deleted && answer.revoking {
+        ended(answer.position, bound, client).await?
+    } else if !answer.deleted && !args.no_revoke && args.wait.is_some() {
+        of_earlier_deletion(&connector, |r| r.user == user, bound, client).await?
+    } else {
+        Vec::new()
     };
     let cannot_revoke = answer.deleted && !answer.revoking && !args.no_revoke;
-    let is_unrevoked = cannot_revoke || revocations.iter().any(has_failed);
-    let is_open = revocations.iter().any(|r| r.state() == State::Open);
+    let code = if cannot_revoke {
+        ExitCode::FAILURE
+    } else {
+        exit_code(&revocations)
+    };
+
     client.out.show(&Deletions {
         kind: "connection",
         deletions: vec![Deletion {
@@ -153,9 +160,9 @@ pub(super) async fn disconnect(args: DisconnectArgs, client: &ClientContext) -> 
         !(args.no_revoke && answer.revoking),
         "this gateway does not know --no-revoke, and revokes the grant; upgrade the cluster"
     );
-    Ok(match args.wait {
-        Some(_) if is_open && !is_unrevoked => ExitCode::from(NO_OUTCOME),
-        Some(_) => success_if(!is_unrevoked),
-        None => ExitCode::SUCCESS,
+    Ok(if args.wait.is_some() {
+        code
+    } else {
+        ExitCode::SUCCESS
     })
 }

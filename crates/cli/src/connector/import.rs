@@ -8,7 +8,8 @@ use clap::Args;
 use evermint_core::cluster_ca::sha256;
 use evermint_core::connector::UserId;
 use evermint_core::field::FieldError;
-use evermint_core::spent::SOLE_TOKEN;
+use evermint_core::login_material::{LoginAccessToken, LoginMaterial};
+use evermint_core::time::UnixMs;
 use evermint_process::exit::usage;
 use evermint_proto::v1;
 use evermint_report::page::absolute;
@@ -79,16 +80,13 @@ pub struct Line {
 impl Line {
     /// A line with the stored material of a grant.
     pub fn of_material(material: &str) -> Self {
-        match material
-            .strip_prefix(SOLE_TOKEN)
-            .and_then(|rest| rest.split_once(':'))
-        {
-            Some((end, token)) => Self {
-                access_token: Some(token.to_owned()),
-                expires_at: end.parse().ok().map(absolute),
+        match LoginMaterial::parse(&material.into()) {
+            LoginMaterial::AccessToken(LoginAccessToken { token, expires_at }) => Self {
+                access_token: token.expose_str().map(str::to_owned),
+                expires_at: expires_at.map(|at| absolute(at.0)),
                 ..Self::default()
             },
-            None => Self {
+            LoginMaterial::RefreshToken(_) | LoginMaterial::Code(_) => Self {
                 refresh_token: Some(material.to_owned()),
                 ..Self::default()
             },
@@ -104,10 +102,15 @@ impl Line {
             (None, Some(token)) if token.bytes().all(|b| b.is_ascii_graphic()) => {
                 let end = self.expires_at.as_deref().map(moment).transpose();
                 let end = end.map_err(|_| "needs an expires_at such as 2026-07-16T00:00:00Z")?;
-                Ok(format!(
-                    "{SOLE_TOKEN}{}:{token}",
-                    end.map(|end| end.to_string()).unwrap_or_default()
-                ))
+                let material = LoginMaterial::AccessToken(LoginAccessToken {
+                    token: token.as_str().into(),
+                    expires_at: end.map(UnixMs),
+                });
+                Ok(material
+                    .encode()
+                    .expose_str()
+                    .unwrap_or_default()
+                    .to_owned())
             }
             (None, Some(_)) => Err("has an access_token with invalid characters"),
             (None, None) => Err("has no refresh_token"),

@@ -17,9 +17,9 @@ use evermint_proto::v1;
 use tonic::Code;
 
 use crate::common::context::ClientContext;
+use crate::common::deletion::delete_each;
 use crate::common::prompt::ProgressLine;
 use crate::common::value::{KeyValue, ValueReader, user_id};
-use crate::common::view::{Deletion, Deletions};
 use crate::common::{GetArgs, ListArgs, PAGE, all_pages};
 use crate::provider::calls::statics;
 use crate::provider::consent::ConsentArgs;
@@ -314,8 +314,8 @@ async fn delete(
     if keep_grants {
         client.require_option("--no-revoke").await?;
     }
-    let mut deletions = Vec::new();
-    for name in names {
+
+    let delete_one = async |name: String| {
         if !delete_connections {
             refuse_if_connected(&name, client).await?;
         }
@@ -326,22 +326,16 @@ async fn delete(
             delete_connections,
         };
         let mut line = ProgressLine::default();
-        let answer = loop {
+        loop {
             let answer = client.gateways.write(request.clone()).await?;
             match answer.remaining {
-                0 => break answer,
+                0 => return Ok((answer.deleted, answer.position)),
                 left => line.show(&format!("deleting {name}: {left} connections are left")),
             }
-        };
-        deletions.push(Deletion {
-            name,
-            deleted: answer.deleted,
-            position: answer.position,
-            revocations: Vec::new(),
-        });
-    }
-    let kind = "connector";
-    client.out.show(&Deletions { kind, deletions })
+        }
+    };
+    let attempted = delete_each("connector", names, delete_one).await;
+    client.out.show(&attempted.into_result(client)?)
 }
 
 /// The cluster refuses too, but cannot name the option.

@@ -62,13 +62,7 @@ impl Render for v1::Connector {
             ("created", absolute(self.created_at_ms).into()),
         ]);
         if self.change_pending {
-            fields.push((
-                "change",
-                Cell::new(
-                    "pending until a user's connection has minted with it",
-                    Tone::Warn,
-                ),
-            ));
+            fields.push(("change", Cell::new("pending", Tone::Warn)));
         }
         if !self.rejected_change.is_empty() {
             fields.push((

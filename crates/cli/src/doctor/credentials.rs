@@ -6,6 +6,7 @@ use evermint_core::proxy::Proxies;
 use evermint_minter::EndpointOverride;
 use evermint_proto::v1;
 use evermint_proto::v1::Verdict;
+use evermint_report::changes;
 use evermint_report::words::{counted, name, text_or};
 use futures::StreamExt as _;
 
@@ -166,8 +167,11 @@ fn describe(refresh: &v1::RefreshStatus) -> String {
 
 fn remedy(refresh: &v1::RefreshStatus) -> String {
     let (provider, scope) = (&refresh.provider, option(Some(&refresh.workspace)));
-    let explain = format!("`evermint explain {provider}{scope}` shows the next steps");
-    text_or(&refresh.remedy, &explain).to_owned()
+    let fallback = match changes::untested(refresh) {
+        Some(change) => format!("{}; {}", change.remedy(), change.description()),
+        None => format!("`evermint explain {provider}{scope}` shows the next steps"),
+    };
+    text_or(&refresh.remedy, &fallback).to_owned()
 }
 
 async fn issuers(

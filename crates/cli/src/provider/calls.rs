@@ -16,7 +16,7 @@ use crate::common::prompt::ProgressLine;
 use crate::common::value::unique;
 use crate::profile;
 use crate::provider::minted::show_minted;
-use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT};
+use crate::refresh::mint_outcome::{KNOWN_TOKEN, WAIT, warn_if_failing};
 
 /// Returns the static credentials from the command line, and new expiries of credentials whose values stay.
 pub(crate) fn statics(
@@ -97,6 +97,11 @@ pub(crate) async fn change(
         }
     }
 
+    let name = answer
+        .provider
+        .as_ref()
+        .map(|provider| provider.name.clone())
+        .unwrap_or_default();
     warn(&answer.warnings);
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);
@@ -105,10 +110,18 @@ pub(crate) async fn change(
         provider: answer.provider,
         position: answer.position,
     };
+    if answer.unchanged_material {
+        client.out.report(
+            &format!("provider {name} updated; its material is unchanged"),
+            &written,
+        )?;
+        answer.refreshes.iter().for_each(warn_if_failing);
+        return Ok(ExitCode::SUCCESS);
+    }
     show_minted("updated", written, answer.refreshes, Some(WAIT), client).await
 }
 
-fn warn(warnings: &[String]) {
+pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
         note(&format!("warning: {warning}"));
     }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::Result;
+use evermint_core::change::ChangeState;
 use evermint_process::duration::Time;
 use evermint_process::stdio::note;
 use evermint_proto::v1;
@@ -50,7 +51,17 @@ pub async fn show_minted(
 
     let mut code = ExitCode::SUCCESS;
     for (end, status) in missed {
-        code = end.code();
+        // New material that is stored, and that the issuer could not be asked about, has not been refused.
+        let is_outage = matches!(
+            status.verdict(),
+            v1::Verdict::Retrying | v1::Verdict::Throttled
+        );
+        code = match end {
+            MintOutcome::Failed if is_outage && status.issued_at_ms.is_some() => {
+                MintOutcome::Due.code()
+            }
+            end => end.code(),
+        };
         warn_of_missing_token(&name, end, &status, wait.unwrap_or_default());
     }
     Ok(code)
@@ -65,6 +76,11 @@ fn warn_of_missing_token(name: &str, end: MintOutcome, status: &v1::RefreshStatu
         _ => &status.cause,
     };
     note(&format!("warning: {outcome}: {cause}"));
+
+    if end == MintOutcome::Pending {
+        note(&format!("try: {}", ChangeState::Pending.remedy()));
+        return;
+    }
 
     let remedy = text_or(&status.remedy, "wait for the next try");
     let is_keyless = status

@@ -1,10 +1,12 @@
 //! `evermint provider …`
 
 pub(crate) mod calls;
+mod cloud_login;
 pub mod consent;
 mod create;
 pub mod discover;
 pub mod erasure;
+mod existing;
 pub mod login;
 pub mod minted;
 mod update;
@@ -17,8 +19,9 @@ use clap::Subcommand;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
+use crate::common::deletion::try_delete_all;
 use crate::common::value::unique;
-use crate::common::{GetArgs, ListArgs, delete_all, labels, queries};
+use crate::common::{GetArgs, ListArgs, labels, queries};
 pub use crate::provider::create::ProviderCreateArgs;
 pub use crate::provider::update::ProviderUpdateArgs;
 use crate::refresh::revocation::CleanupArgs;
@@ -134,8 +137,8 @@ async fn delete(
         name,
         revoke: cleanup.revoke,
     };
-    let deleted = delete_all(client, "provider", names, request, |answer| {
+    let attempted = try_delete_all(client, "provider", names, request, |answer| {
         (answer.deleted, answer.position)
     });
-    cleanup.finish(deleted.await?, client).await
+    cleanup.finish(attempted.await, client).await
 }

@@ -8,6 +8,7 @@ use evermint_core::legacy_causes;
 use evermint_core::mint::FailureKind;
 use evermint_process::duration::Time;
 use evermint_process::exit::NO_OUTCOME;
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_report::page::span;
 
@@ -163,6 +164,16 @@ pub(crate) async fn wait_for_mint(
         },
         status,
     ))
+}
+
+/// Warns about failures that a command has not caused, and that therefore do not decide its exit code.
+pub(crate) fn warn_if_failing(status: &v1::RefreshStatus) {
+    if status.failures > 0 {
+        note(&format!(
+            "warning: {}/{}: {}",
+            status.provider, status.credential_key, status.cause
+        ));
+    }
 }
 
 /// Whether a status has this cause. Replicas before 0.1.4 send only its text.

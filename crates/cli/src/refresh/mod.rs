@@ -21,16 +21,18 @@ use evermint_process::exit::{advised, usage};
 use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind;
-use mint_outcome::{KNOWN_TOKEN, MintOutcome, wait_for_mint};
+use mint_outcome::{KNOWN_TOKEN, MintOutcome, wait_for_mint, warn_if_failing};
 use refresh_status::{RefreshStatusArgs, status};
 use revocation::CleanupArgs;
 use rotate_many::SelectionArgs;
 use serde_json::json;
 
 use crate::common::context::ClientContext;
+use crate::common::deletion::try_delete_all;
+use crate::common::only_key;
 use crate::common::queries::statuses;
 use crate::common::value::{KeyValue, ValueReader, end, moment, unique};
-use crate::common::{delete_all, only_key};
+use crate::provider::calls::warn;
 use crate::provider::consent::{ConsentArgs, is_without_grant};
 use crate::provider::discover::GoogleArgs;
 use crate::refresh::mint_outcome::WAIT;
@@ -170,8 +172,8 @@ pub struct RefreshRotateArgs {
     credential_key: Option<String>,
     #[command(flatten)]
     selection: SelectionArgs,
-    /// Wait for the outcome, for up to TIME. The exit code is 0 if a value was minted, 1 if the mint failed, and 3 if
-    /// there was no outcome in time or the mint is in doubt.
+    /// Wait for the outcome, for up to TIME. The exit code is 0 if a value was minted, 1 if the mint or a revocation
+    /// failed, and 3 if there was no outcome in time or the mint is in doubt.
     #[arg(
         long,
         value_name = "TIME",
@@ -337,10 +339,19 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
             .await?;
     }
     let answer = client.gateways.write(request).await?;
+    warn(&answer.warnings);
     if answer.known_refresh_token {
         note(KNOWN_TOKEN);
     }
     let view = RefreshView::new(answer.status, answer.position);
+    if answer.unchanged_material {
+        client
+            .out
+            .report(&format!("refresh of {} configured", view.name()), &view)?;
+        warn_if_failing(&view.refresh);
+        return Ok(ExitCode::SUCCESS);
+    }
+
     // A new grant, or a new request for the stored one, is given up if it does not mint.
     let is_tested = view.refresh.on_trial
         || view.refresh.change_pending
@@ -349,7 +360,7 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
     let next = match (view.refresh.wanted(), wait) {
         // Only times have changed, or the operator gave the expiry of the current value.
         (v1::Reason::Due, _) if !is_tested => "",
-        (_, Some(wait)) => return await_mint(client, view, wait, false).await,
+        (_, Some(wait)) => return await_mint(client, view, wait, None).await,
         (v1::Reason::First, None) => "; its first mint is due",
         (_, None) => "",
     };
@@ -358,26 +369,49 @@ pub async fn configure(args: ConfigureArgs, client: &ClientContext) -> Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-/// Waits for the mint that was requested at the position of `view`, and shows its outcome.
+/// Waits for the mint that was requested at the position of `view`, and for the revocations that are due within `wait`.
+/// Shows their outcome.
 async fn await_mint(
     client: &ClientContext,
     mut view: RefreshView,
     wait: Time,
-    revoke: bool,
+    revoke_after: Option<Time>,
 ) -> Result<ExitCode> {
     let started = Instant::now();
     let (end, newest) = wait_for_mint(client, &view.refresh, view.position, wait).await?;
-    if revoke && end == MintOutcome::Minted {
-        let left = wait.get().saturating_sub(started.elapsed());
+    let left = wait.get().saturating_sub(started.elapsed());
+    let revoke_after = revoke_after.filter(|_| end == MintOutcome::Minted);
+    if revoke_after.is_some() {
         view.revocations = revocation::ended(view.position, left, client).await?;
     }
+
     view.refresh = newest;
     view.outcome = Some(end.into());
     client.out.report(&end.told(&view.name(), wait), &view)?;
-    if view.revocations.iter().any(revocation::has_failed) {
-        return Ok(ExitCode::FAILURE);
+    let Some(delay) = revoke_after else {
+        return Ok(end.code());
+    };
+
+    // Each generation before the new one had a token.
+    if (view.revocations.len() as u64) < view.refresh.generation.saturating_sub(1) {
+        let which = if view.revocations.is_empty() {
+            "no token was revoked; earlier"
+        } else {
+            "other earlier"
+        };
+        note(&format!(
+            "warning: {which} tokens of {} may stay valid until they expire",
+            view.name()
+        ));
     }
-    Ok(end.code())
+
+    // A revocation that is meant to come later than the wait is not late.
+    let is_due = delay.get() < left;
+    let awaited = view
+        .revocations
+        .iter()
+        .filter(|r| is_due || revocation::has_failed(r));
+    Ok(revocation::exit_code(awaited))
 }
 
 /// Returns the given credential, or the only one of the provider with a refresh.
@@ -411,7 +445,7 @@ pub async fn rotate(args: RefreshRotateArgs, client: &ClientContext) -> Result<E
 
     let mut view = RefreshView::new(answer.status, answer.position);
     if let Some(wait) = args.wait {
-        return await_mint(client, view, wait, args.revoke.is_some()).await;
+        return await_mint(client, view, wait, args.revoke).await;
     }
     view.outcome = Some(MintOutcome::Due.into());
     let done = format!("{} is due now", view.name());
@@ -463,10 +497,10 @@ async fn delete(args: RefreshDeleteArgs, client: &ClientContext) -> Result<ExitC
         credential_key: args.credential_key.clone(),
         revoke: args.cleanup.revoke,
     };
-    let deleted = delete_all(client, "refresh of", vec![name], request, |answer| {
+    let attempted = try_delete_all(client, "refresh of", vec![name], request, |answer| {
         (answer.deleted, answer.position)
     });
-    args.cleanup.finish(deleted.await?, client).await
+    args.cleanup.finish(attempted.await, client).await
 }
 
 #[cfg(test)]

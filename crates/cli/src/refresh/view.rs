@@ -2,6 +2,7 @@
 
 use evermint_core::strategy::Strategy;
 use evermint_proto::v1;
+use evermint_report::changes;
 use evermint_report::page::{Cell, Page, Row, Tone, span};
 use evermint_report::words::{name, verdict_cell, verdict_tone};
 use serde::Serialize;
@@ -39,12 +40,13 @@ fn expires(refresh: &v1::RefreshStatus, page: &Page) -> Cell {
 
 /// Adds the cause or else the end of the login, the lost mint and the remedy, if there are any.
 fn notes(refresh: &v1::RefreshStatus, page: &mut Page) {
-    let (provider, key, cause) = (&refresh.provider, &refresh.credential_key, &refresh.cause);
-    if refresh.change_pending {
-        let text = format!(
-            "{provider}/{key}: a change is pending; supply the stored secret again to withdraw it"
-        );
-        page.line(Cell::new(text, Tone::Warn));
+    let (provider, key, cause) = (
+        &refresh.provider,
+        &refresh.credential_key,
+        changes::problem(refresh),
+    );
+    if let Some(state) = changes::untested(refresh) {
+        page.line(changes::notice(&format!("{provider}/{key}"), state));
     }
 
     if !cause.is_empty() {

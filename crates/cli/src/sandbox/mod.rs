@@ -162,7 +162,7 @@ impl SandboxCommand {
             Self::Get(args) => get(args, client).await,
             Self::List(args) => list(args, client).await,
             Self::Delete(args) => delete(args, client).await,
-            Self::Attach(args) => attach::attach(args, client).await,
+            Self::Attach(args) => Box::pin(attach::attach(args, client)).await,
             Self::Detach(args) => detach(args, client).await,
             Self::Bundle(args) => bundle(args, client).await,
             Self::Environment(args) => environment(args, client).await,

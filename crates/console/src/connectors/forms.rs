@@ -181,11 +181,11 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         ..Default::default()
     };
     let note = if visit.call(request).await?.pending {
-        "The change could not be tested yet. It is pending, and takes effect once it has worked for a user's connection."
+        evermint_report::changes::saved(evermint_core::change::ChangeState::Pending)
     } else {
-        "Saved."
+        "Saved.".to_owned()
     };
-    Ok(Done::Page(show::page(&visit, name), note.to_owned()))
+    Ok(Done::Page(show::page(&visit, name), note))
 }
 
 pub(super) async fn ask_delete(visit: Visit) -> Result<Form, Status> {

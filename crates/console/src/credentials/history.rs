@@ -108,14 +108,16 @@ async fn explain(
     let mints = mints.map_err(|status| anyhow::anyhow!(status.message().to_owned()));
     let explanation = Explanation::new(refresh, mints, &cluster);
     let refresh = &explanation.refresh;
-    if !refresh.cause.is_empty() {
-        page.problems.push(refresh.cause.clone());
+    let problem = evermint_report::changes::problem(refresh);
+    if !problem.is_empty() {
+        page.problems.push(problem.to_owned());
     }
     let needs_help = matches!(
         explanation.waits_for,
         WaitsFor::Operator | WaitsFor::Quorum | WaitsFor::Owner | WaitsFor::LostReplica
     );
-    if needs_help || !refresh.remedy.is_empty() {
+    let only_waits = problem.is_empty() && refresh.change_pending;
+    if needs_help || !(refresh.remedy.is_empty() || only_waits) {
         page.problems
             .push(format!("Next step: {}", explanation.remedy()));
     }

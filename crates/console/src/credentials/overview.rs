@@ -149,7 +149,9 @@ fn event(record: &v1::AuditRecord, state: &ClusterState, times: &Page) -> pages:
         None => (event, object, None),
     };
     let text = match (&record.event, &record.by) {
-        (Some(Event::Change(_)), Some(by)) => format!("{event} by {}", by.who),
+        (Some(Event::Change(_)), Some(by)) => {
+            format!("{event} by {}", audit::caller(&by.who, &by.name))
+        }
         (Some(Event::Change(_)), None) => event,
         (Some(Event::Mint(mint)), _) => {
             let reason = name(mint.reason());

@@ -2,6 +2,7 @@
 
 use evermint_proto::v1;
 use evermint_proto::v1::replay_policy::Kind as Replay;
+use evermint_report::changes;
 use tonic::Status;
 
 use crate::form::{Done, Form, Rejected, Typed, duration_text};
@@ -142,11 +143,11 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
     request.provider = visit.param("provider").to_owned();
     request.credential_key = visit.param("key").to_owned();
     let status = visit.call(request).await?.status;
-    let note = match status.is_some_and(|status| status.on_trial) {
-        true => "Saved. The settings apply if the next mint succeeds with them.",
-        false => "Saved the refresh settings.",
+    let note = match status.as_ref().and_then(changes::untested) {
+        Some(state) => changes::saved(state),
+        None => "Saved the refresh settings.".to_owned(),
     };
-    Ok(Done::Page(history(&visit), note.into()))
+    Ok(Done::Page(history(&visit), note))
 }
 
 pub(super) async fn ask_rotate(visit: Visit) -> Result<Form, Status> {

@@ -324,6 +324,7 @@ mod tests {
         roles.add(CallerRole::Reader, Some("default".parse().unwrap()));
         let reader = Caller::Operator(Arc::new(Operator {
             subject: "alice".to_owned(),
+            display_name: String::new(),
             method: AuthMethod::Oidc,
             roles,
             scopes: None,

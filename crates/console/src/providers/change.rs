@@ -1,8 +1,10 @@
 //! Changes and deletes a provider.
 
+use evermint_core::change::ChangeState;
 use evermint_core::identity::Identity;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_proto::v1;
+use evermint_report::changes;
 use tonic::Status;
 
 use super::show;
@@ -91,6 +93,7 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         labels,
         delete_labels,
         wait: true,
+        accept_pending: true,
         new_name: typed.text("new_name"),
         ..Default::default()
     };
@@ -99,11 +102,15 @@ pub(super) async fn save(visit: Visit, typed: Typed) -> Result<Done, Rejected> {
         .provider
         .as_ref()
         .map_or(name, |provider| &provider.name);
-    let note = match saved.known_refresh_token {
-        true => "Saved. This refresh token is not new, so the current grant was kept.",
-        false => "Saved.",
+    let note = if saved.pending {
+        let state = saved.refreshes.iter().find_map(changes::untested);
+        changes::saved(state.unwrap_or(ChangeState::Pending))
+    } else if saved.known_refresh_token {
+        "Saved. This refresh token is not new, so the current grant was kept.".to_owned()
+    } else {
+        "Saved.".to_owned()
     };
-    let note = with_warnings(note, &saved.warnings);
+    let note = with_warnings(&note, &saved.warnings);
     Ok(Done::Page(show::page(&visit, name), note))
 }
 

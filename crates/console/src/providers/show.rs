@@ -1,9 +1,10 @@
 //! The list of providers, and the page of one.
 
 use axum::response::Response;
-use evermint_core::credential::Credential;
+use evermint_core::credential::{Credential, Refresh};
 use evermint_core::provider::Provider;
 use evermint_proto::v1;
+use evermint_report::changes;
 use evermint_report::page::{Cell, Tone};
 use tonic::Status;
 
@@ -116,6 +117,12 @@ pub(super) async fn one(visit: Visit) -> Result<Response, Refusal> {
         }
         if let Some(subject) = refresh.config.cluster_subject() {
             page.field("subject", subject.to_string());
+        }
+    }
+    for credential in stored.iter().flat_map(|p| state.credentials_of(p)) {
+        if let Some(untested) = credential.refresh.as_ref().and_then(Refresh::untested) {
+            page.notices
+                .push(changes::notice(credential.id.key.as_str(), untested));
         }
     }
     let rows = stored.map(|p| state.credentials_of(p).map(|c| row(p, c)).collect());

@@ -163,10 +163,13 @@ fn row(state: &State, record: &AuditRecord) -> Row {
             )
         }
     };
-    let caller = record
-        .by
-        .as_ref()
-        .map(|by| format!("{} {}", by.who, by.from));
+    let caller = record.by.as_ref().map(|by| {
+        format!(
+            "{} {}",
+            evermint_report::audit::caller(&by.who, &by.name),
+            by.from
+        )
+    });
     let time = absolute(record.at.0).replace('T', " ").replace('Z', "");
     Row {
         link,

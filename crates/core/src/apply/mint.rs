@@ -593,7 +593,7 @@ fn prepare_trial(credential: &mut Credential, command: &GrantTicket) -> Result<(
         doubt.prospect = Prospect::Lost { not_before };
     }
 
-    if let Some(trial) = refresh.changes.as_mut().and_then(|c| c.trial.as_mut()) {
+    if let Some(trial) = refresh.trial_mut() {
         trial.doubt = Some(doubt);
     }
     Ok(())

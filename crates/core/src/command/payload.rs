@@ -192,7 +192,7 @@ pub struct ReplaceGrant {
 }
 
 /// Changes a refresh, and keeps its refresh token, its strategy, its token endpoint and its outputs. A change of the
-/// request makes the next mint due, is refused during a mint, and is [undone](crate::change::Undo) if the issuer
+/// request makes the next mint due, is refused during a mint, and is [undone](crate::stored_changes::Undo) if the issuer
 /// refuses it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AmendRefresh {

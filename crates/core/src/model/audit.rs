@@ -42,6 +42,9 @@ pub struct Origin {
     pub from: String,
     /// The replica that received the call.
     pub replica: ReplicaId,
+    /// The email address or user name in an operator's OpenID token. It can change, so only `who` identifies the caller.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
 }
 
 /// A SHA-256 digest.
@@ -205,6 +208,9 @@ impl AuditRecord {
             fields.insert("who", by.who.clone());
             fields.insert("from", by.from.clone());
             fields.insert("via", by.replica.to_string());
+            if !by.name.is_empty() {
+                fields.insert("name", by.name.clone());
+            }
         }
         match &self.event {
             AuditEvent::Mint {
@@ -314,6 +320,7 @@ mod tests {
             at: UnixMs(1_000),
             by: Some(Origin {
                 who: "admin-token:admin".to_owned(),
+                name: String::new(),
                 from: "127.0.0.1".to_owned(),
                 replica: ReplicaId(2),
             }),
@@ -341,6 +348,7 @@ mod tests {
             change(&|r| r.by = None),
             change(&|r| r.by.as_mut().unwrap().who = "x".to_owned()),
             change(&|r| r.by.as_mut().unwrap().from = "x".to_owned()),
+            change(&|r| r.by.as_mut().unwrap().name = "x".to_owned()),
             change(&|r| r.by.as_mut().unwrap().replica = ReplicaId(3)),
             change(&|r| r.previous = AuditDigest([2; 32])),
             change(&|r| r.trail = Trail::Routine),
@@ -353,7 +361,7 @@ mod tests {
         ];
         digests.sort_by_key(|digest| digest.0);
         digests.dedup();
-        assert_eq!(digests.len(), 11);
+        assert_eq!(digests.len(), 12);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::change::{Changes, Trial, Undo};
+use crate::change::{Changes, Trial};
 use crate::cluster_ca::{CaStep, ClusterCa};
 use crate::credential::{Credential, Refresh, Value};
 use crate::id::{CredentialId, CredentialKey, SigningKeyId, WebhookId};
@@ -15,6 +15,7 @@ use crate::revocation::{Ended, Revocation, RevocationId, Stage, Work};
 use crate::secret::{DataKeyId, SealId, Sealed, WrappedKey};
 use crate::signing::SigningKey;
 use crate::state::State;
+use crate::stored_changes::Undo;
 use crate::webhook::Webhook;
 
 /// Maximum number of data keys: one per month for eighty years.
@@ -87,7 +88,7 @@ pub enum Place {
         /// The name of the secret.
         name: String,
     },
-    /// One item of the material to which a refresh [may return](crate::change::Undo).
+    /// One item of the material to which a refresh [may return](Undo).
     UndoMaterial {
         /// The record that stores the material.
         credential: CredentialId,
@@ -254,15 +255,16 @@ fn of_changes<'a>(
     changes: &'a Changes,
 ) -> impl Iterator<Item = (Place, &'a Sealed)> {
     let Changes {
-        trial,
-        undo,
+        test,
+        legacy_undo,
         waiting,
         position: _,
-        rejected: _,
-        pending,
-        amended: _,
+        results: _,
     } = changes;
-    let amendments = pending.iter().flat_map(|pending| &pending.queue);
+    let amendments = test
+        .pending()
+        .into_iter()
+        .flat_map(|pending| &pending.queue);
     let untested =
         amendments
             .flat_map(|amendment| &amendment.material)
@@ -275,16 +277,16 @@ fn of_changes<'a>(
                     sealed,
                 )
             });
-    let tried = trial.iter().flat_map(|trial| {
+    let tried = test.trial().into_iter().flat_map(|trial| {
         // The refresh of a trial has no changes of its own.
         let Trial {
             refresh,
             token: _,
             doubt: _,
-        } = trial.as_ref();
+        } = trial;
         &refresh.material
     });
-    let former = undo.iter().flat_map(|undo| {
+    let former = legacy_undo.iter().flat_map(|undo| {
         let Undo {
             material,
             asked: _,

@@ -28,9 +28,9 @@ pub struct Pending {
     pub queue: Vec<Amendment>,
     /// The providers or connections whose mints may run the test, in order of preference.
     pub testers: Vec<ProviderId>,
-    /// The tickets of the current tester. They alternate between the amendment and the stored material, so that
-    /// neither can keep the other from minting.
-    pub attempts: u32,
+    /// The material for the next ticket of the current tester.
+    #[serde(rename = "attempts")]
+    pub turn: Turn,
     /// How often the stored material has minted after the amendment failed without a clear refusal.
     pub misses: u32,
     /// A refusal that may be due to the tester's own grant. A mint with the stored material tells.
@@ -39,6 +39,70 @@ pub struct Pending {
     pub is_needed: bool,
     /// The schedule to which a healthy provider returns if its amendment is rejected.
     pub former_due: Option<(UnixMs, Reason)>,
+}
+
+impl Pending {
+    /// Starts the test anew, for another tester.
+    pub(crate) fn restart(&mut self) {
+        self.turn = Turn::FIRST;
+        self.refusal = None;
+    }
+}
+
+/// A tester alternates between the amendment and the stored material, so that neither can keep the other from minting.
+/// A round consists of one ticket for each. It is stored as the number of tickets.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "u32", into = "u32")]
+pub enum Turn {
+    /// The next ticket uses the amendment.
+    Amendment {
+        /// The number of completed rounds.
+        rounds: u32,
+    },
+    /// The next ticket uses the stored material.
+    Stored {
+        /// The number of completed rounds.
+        rounds: u32,
+    },
+}
+
+impl Turn {
+    /// The tester has had no ticket yet.
+    pub const FIRST: Self = Self::Amendment { rounds: 0 };
+
+    /// The turn after a ticket.
+    pub(crate) fn next(self) -> Self {
+        match self {
+            Self::Amendment { rounds } => Self::Stored { rounds },
+            Self::Stored { rounds } => Self::Amendment { rounds: rounds + 1 },
+        }
+    }
+}
+
+impl Default for Turn {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl From<u32> for Turn {
+    fn from(tickets: u32) -> Self {
+        let rounds = tickets / 2;
+        if tickets.is_multiple_of(2) {
+            Self::Amendment { rounds }
+        } else {
+            Self::Stored { rounds }
+        }
+    }
+}
+
+impl From<Turn> for u32 {
+    fn from(turn: Turn) -> Self {
+        match turn {
+            Turn::Amendment { rounds } => 2 * rounds,
+            Turn::Stored { rounds } => 2 * rounds + 1,
+        }
+    }
 }
 
 /// One change that applies when it has minted.
@@ -101,17 +165,6 @@ impl Amendment {
     }
 }
 
-impl Refresh {
-    /// Its amendments that have not minted yet.
-    pub fn pending(&self) -> Option<&Pending> {
-        self.changes.as_ref()?.pending.as_deref()
-    }
-
-    pub(crate) fn pending_mut(&mut self) -> Option<&mut Pending> {
-        self.changes.as_mut()?.pending.as_deref_mut()
-    }
-}
-
 impl Credential {
     /// Its pending amendments, oldest first.
     pub fn amendments(&self) -> &[Amendment] {
@@ -155,7 +208,7 @@ impl State {
                     provider: *provider,
                     key: holder.key.clone(),
                 })?;
-                (!tester.is_connection() || tester.has_working_grant()).then_some(tester)
+                (!tester.is_connection() || tester.has_accepted_grant()).then_some(tester)
             })
     }
 }

@@ -1,46 +1,223 @@
 //! Changes of a refresh that could destroy its grant (guarantee G13). Nobody can read a refresh token back, so
 //! what works stays stored until its replacement has minted.
+//!
+//! A refresh is in one state of [`Test`], and only the methods of [`Changes`] move it to another:
+//!
+//! | From | Event | Method | To |
+//! | --- | --- | --- | --- |
+//! | any | another grant or strategy is supplied | `start_trial` | `Trial` |
+//! | `Trial` | it mints, or is given up | `end_trial` | `None` |
+//! | `None`, `Amendments` | another secret or request is supplied | `begin_amendments` | `Amendments` |
+//! | `Amendments` | the oldest one mints, or is rejected | `finish_amendment` | `Amendments` if more are queued, or else `None` |
+//! | `Amendments` | they are withdrawn or replaced | `cancel_amendments` | `None` |
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::amendment::Pending;
+use crate::amendment::{Amendment, Pending};
 use crate::command::Waiting;
-use crate::credential::{
-    Credential, Doubt, Health, Phase, Reason, Refresh, RefreshConfig, Verdict,
-};
-use crate::id::{Attempt, AuthorizationEpoch, Position, TicketId};
+use crate::credential::{Credential, Doubt, Phase, Refresh, RefreshConfig, Verdict};
+use crate::id::{AuthorizationEpoch, Position, TicketId};
 pub use crate::legacy_causes::NO_LOGIN;
 use crate::mint::FailureKind;
-use crate::secret::Sealed;
-use crate::small_map::SmallMap;
 use crate::spent::Fingerprint;
+use crate::stored_changes::{StoredChanges, Undo};
 use crate::time::UnixMs;
 
 /// Maximum number of failed mints of a trial.
 pub const TRIES_MAX: u32 = 3;
 
+/// What operators see of a change that has not been applied. All front ends use these words.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangeState {
+    /// Another grant or strategy is being tested, and is given up if it does not mint soon.
+    OnTrial,
+    /// New material waits for a mint, however long the issuer is down.
+    Pending,
+    /// The issuer did not accept it.
+    Rejected,
+}
+
+impl ChangeState {
+    /// The state, as a clause.
+    pub fn description(self) -> &'static str {
+        match self {
+            Self::OnTrial => {
+                "the previous grant is kept until this configuration has minted a token"
+            }
+            Self::Pending => {
+                "a change is pending; the stored configuration stays in use until the new one has minted"
+            }
+            Self::Rejected => {
+                "a change was rejected because it did not mint, and the previous grant stays in use"
+            }
+        }
+    }
+
+    /// What an operator can do.
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::OnTrial => "wait for the issuer's response",
+            Self::Pending => {
+                "wait until the issuer can be asked, or supply the stored secret again to withdraw the change"
+            }
+            Self::Rejected => "nothing is lost; correct the input, and repeat the command",
+        }
+    }
+}
+
 /// The changes of a refresh since its configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredChanges", into = "StoredChanges")]
 pub struct Changes {
     /// The position of the newest one.
     pub position: Position,
-    /// Another grant, which replaces this one when it has minted.
-    pub trial: Option<Box<Trial>>,
-    /// What minted before the client or the request was changed. Feature level 5 uses `pending` instead.
-    pub undo: Option<Box<Undo>>,
+    /// What a mint has yet to decide.
+    pub(crate) test: Test,
+    /// The edits that came with the change under test, and share its outcome.
+    pub(crate) waiting: Option<Box<Waiting>>,
+    /// How earlier tests have ended.
+    pub(crate) results: TestResults,
+    /// Only clusters below feature level 5 create this.
+    pub(crate) legacy_undo: Option<Box<Undo>>,
+}
+
+/// The change that a mint has yet to test.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Test {
+    /// There is none.
+    #[default]
+    None,
+    /// Another grant or strategy, which replaces the stored one when it has minted.
+    Trial {
+        /// The replacement.
+        trial: Box<Trial>,
+        /// Amendments that a user's connection had when the user logged in again. Gateways put them into a connection only
+        /// below feature level 5, but such a command can be committed just after the level has risen.
+        suspended: Option<Box<Pending>>,
+    },
+    /// Changes of the client or the request, which keep the grant.
+    Amendments(Box<Pending>),
+}
+
+/// The outcomes that callers and operators may still ask for. A connector's queue can produce both.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct TestResults {
     /// The newest change, if it was given up.
-    pub rejected: Option<Box<Rejected>>,
-    /// The rest of the change that is being tested.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub waiting: Option<Box<Waiting>>,
-    /// Changes of the client or the request that have not minted yet.
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub pending: Option<Box<Pending>>,
+    pub(crate) rejected: Option<Box<Rejected>>,
     /// The position of the last amendment that minted, and when it was applied.
-    #[serde(default, skip_serializing_if = "crate::encoding::is_default")]
-    pub amended: Option<(Position, UnixMs)>,
+    pub(crate) amended: Option<(Position, UnixMs)>,
+}
+
+impl Test {
+    pub(crate) fn from_parts(trial: Option<Box<Trial>>, pending: Option<Box<Pending>>) -> Self {
+        match (trial, pending) {
+            (Some(trial), suspended) => Self::Trial { trial, suspended },
+            (None, Some(pending)) => Self::Amendments(pending),
+            (None, None) => Self::None,
+        }
+    }
+
+    pub(crate) fn into_parts(self) -> (Option<Box<Trial>>, Option<Box<Pending>>) {
+        match self {
+            Self::None => (None, None),
+            Self::Trial { trial, suspended } => (Some(trial), suspended),
+            Self::Amendments(pending) => (None, Some(pending)),
+        }
+    }
+
+    pub(crate) fn trial(&self) -> Option<&Trial> {
+        match self {
+            Self::Trial { trial, .. } => Some(trial),
+            Self::None | Self::Amendments(_) => None,
+        }
+    }
+
+    pub(crate) fn pending(&self) -> Option<&Pending> {
+        match self {
+            Self::None => None,
+            Self::Trial { suspended, .. } => suspended.as_deref(),
+            Self::Amendments(pending) => Some(pending),
+        }
+    }
+}
+
+impl Changes {
+    /// Returns the trial that the new one replaces.
+    pub(crate) fn start_trial(
+        &mut self,
+        refresh: Refresh,
+        token: Option<Fingerprint>,
+    ) -> Option<Box<Trial>> {
+        let (replaced, pending) = std::mem::take(&mut self.test).into_parts();
+        let trial = Box::new(Trial {
+            refresh,
+            token,
+            doubt: None,
+        });
+        self.test = Test::from_parts(Some(trial), pending);
+        self.forget_rejection();
+        replaced
+    }
+
+    pub(crate) fn end_trial(&mut self) -> Option<Box<Trial>> {
+        let (trial, pending) = std::mem::take(&mut self.test).into_parts();
+        self.test = Test::from_parts(None, pending);
+        trial
+    }
+
+    /// Starts the test of `pending`, in place of any earlier amendments.
+    pub(crate) fn begin_amendments(&mut self, pending: Pending) {
+        self.replace_pending(Some(pending));
+    }
+
+    /// Removes the amendment that was under test, and starts the test of the next one.
+    pub(crate) fn finish_amendment(&mut self) -> Option<Amendment> {
+        let Pending {
+            queue,
+            testers,
+            is_needed,
+            ..
+        } = *self.replace_pending(None)?;
+        let (first, rest) = queue.split_first()?;
+
+        if !rest.is_empty() {
+            self.begin_amendments(Pending {
+                queue: rest.to_vec(),
+                testers,
+                is_needed,
+                ..Pending::default()
+            });
+        }
+        Some(first.clone())
+    }
+
+    /// Discards the amendments with the edits that wait for them. Returns whether there were any.
+    pub(crate) fn cancel_amendments(&mut self) -> bool {
+        let had_amendments = self.replace_pending(None).is_some();
+        if had_amendments {
+            self.waiting = None;
+        }
+        had_amendments
+    }
+
+    fn replace_pending(&mut self, new: Option<Pending>) -> Option<Box<Pending>> {
+        let (trial, old) = std::mem::take(&mut self.test).into_parts();
+        self.test = Test::from_parts(trial, new.map(Box::new));
+        old
+    }
+
+    /// Records that a change was given up, and drops the edits that waited for it.
+    pub(crate) fn record_rejection(&mut self, rejected: Rejected) {
+        self.waiting
+            .take_if(|waiting| waiting.asked == rejected.asked);
+        self.results.rejected = Some(Box::new(rejected));
+    }
+
+    pub(crate) fn forget_rejection(&mut self) {
+        self.results.rejected = None;
+    }
 }
 
 /// A refresh that has not minted yet. Its mints alternate with those of the working one.
@@ -52,23 +229,6 @@ pub struct Trial {
     pub token: Option<Fingerprint>,
     /// The doubt of the working grant, while the trial has the ticket.
     pub doubt: Option<Doubt>,
-}
-
-/// The state to which a refresh returns if the issuer refuses a changed request.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Undo {
-    /// The position of the change.
-    pub asked: Position,
-    /// The newest ticket before the change.
-    pub attempt: Attempt,
-    /// The configuration.
-    pub config: RefreshConfig,
-    /// The secret material, without the refresh token.
-    pub material: SmallMap<String, Sealed>,
-    /// The time and the reason of the next mint.
-    pub due: (UnixMs, Reason),
-    /// The status.
-    pub health: Health,
 }
 
 /// A change that did not mint.
@@ -106,12 +266,50 @@ impl Refresh {
 
     /// The grant that is being tried as its replacement.
     pub fn trial(&self) -> Option<&Trial> {
-        self.changes.as_ref()?.trial.as_deref()
+        self.changes.as_ref()?.test.trial()
+    }
+
+    pub(crate) fn trial_mut(&mut self) -> Option<&mut Trial> {
+        match &mut self.changes.as_mut()?.test {
+            Test::Trial { trial, .. } => Some(trial),
+            Test::None | Test::Amendments(_) => None,
+        }
+    }
+
+    /// Its amendments that have not minted yet.
+    pub fn pending(&self) -> Option<&Pending> {
+        self.changes.as_ref()?.test.pending()
+    }
+
+    pub(crate) fn pending_mut(&mut self) -> Option<&mut Pending> {
+        match &mut self.changes.as_mut()?.test {
+            Test::None => None,
+            Test::Trial { suspended, .. } => suspended.as_deref_mut(),
+            Test::Amendments(pending) => Some(pending),
+        }
+    }
+
+    /// The position of the last amendment that minted, and when it was applied.
+    pub fn last_amendment(&self) -> Option<(Position, UnixMs)> {
+        self.changes.as_ref()?.results.amended
+    }
+
+    pub(crate) fn legacy_undo(&self) -> Option<&Undo> {
+        self.changes.as_ref()?.legacy_undo.as_deref()
     }
 
     /// The newest change, if it was given up.
     pub fn rejected(&self) -> Option<&Rejected> {
-        self.changes.as_ref()?.rejected.as_deref()
+        self.changes.as_ref()?.results.rejected.as_deref()
+    }
+
+    /// The state of the change that a mint has yet to test, if there is one.
+    pub fn untested(&self) -> Option<ChangeState> {
+        match self.changes.as_ref()?.test {
+            Test::None => None,
+            Test::Trial { .. } => Some(ChangeState::OnTrial),
+            Test::Amendments(_) => Some(ChangeState::Pending),
+        }
     }
 
     /// Whether the issuer has replaced this refresh token.
@@ -140,10 +338,7 @@ impl Credential {
 
     /// The positions of the changes that a mint has yet to test, the newest first.
     fn pending_changes(&self) -> impl Iterator<Item = Position> {
-        let undo = self
-            .refresh
-            .as_ref()
-            .and_then(|r| r.changes.as_ref()?.undo.as_ref());
+        let undo = self.refresh.as_ref().and_then(Refresh::legacy_undo);
         let tried = self.trial().map(|trial| trial.refresh.revision());
         let amendments = self
             .amendments()
@@ -219,6 +414,11 @@ impl Credential {
             },
             ..self.clone()
         }
+    }
+
+    /// Whether it has a [working grant](Self::has_working_grant) that the issuer is not refusing at present.
+    pub fn has_accepted_grant(&self) -> bool {
+        self.has_working_grant() && !self.refresh.iter().any(Refresh::is_grant_refused)
     }
 
     /// Whether its refresh may hold the only copy of a refresh token that the issuer accepts: it has minted or is

@@ -95,7 +95,6 @@ impl Credential {
     /// after a change, because these mints decide what the grant is.
     pub fn can_lend_ticket(&self) -> bool {
         self.refresh.as_ref().is_some_and(|refresh| {
-            let mut changes = refresh.changes.iter();
             self.phase == Phase::Idle
                 && refresh.config.strategy.has_lasting_grant()
                 && refresh.config.narrowing.is_none()
@@ -104,7 +103,8 @@ impl Credential {
                 && refresh.lost.is_none()
                 && !refresh.shrinks()
                 && !refresh.checks_grant()
-                && changes.all(|c| c.trial.is_none() && c.undo.is_none() && c.pending.is_none())
+                && refresh.untested().is_none()
+                && refresh.legacy_undo().is_none()
         })
     }
 }

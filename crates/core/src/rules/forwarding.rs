@@ -175,6 +175,7 @@ pub fn admit(
         AllowedSender::ForCaller => {
             proposal.by.get_or_insert_with(|| Origin {
                 who: format!("replica:{sender}"),
+                name: String::new(),
                 from: String::new(),
                 replica: sender,
             });

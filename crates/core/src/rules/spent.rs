@@ -24,10 +24,7 @@ pub const RETIRED_FOR: Duration = Duration::from_secs(30 * 86_400);
 /// Maximum number of deleted refreshes whose tokens are remembered.
 pub const RETIRED_MAX: usize = 20_000;
 
-/// Marks the access token of a login that gave no refresh token, in the place of that.
-pub const SOLE_TOKEN: &str = "access-token?";
-
-/// The name of the refresh token in a refresh's material.
+/// The name of the [`LoginMaterial`](crate::login_material::LoginMaterial) in a refresh's material.
 pub const REFRESH_TOKEN: &str = "refresh_token";
 
 /// Maximum number of remembered tokens that operators gave, for each credential.

@@ -3,4 +3,5 @@
 pub mod encoding;
 pub mod legacy_causes;
 pub mod record;
+pub mod stored_changes;
 pub mod version;

@@ -7,6 +7,7 @@ pub mod hosts;
 pub mod id;
 pub(crate) mod intern;
 pub mod labels;
+pub mod login_material;
 pub(crate) mod merge;
 pub mod network;
 pub mod proxy;

@@ -24,6 +24,7 @@ fn proposal(by: Option<Origin>, command: Command) -> Proposal {
 fn caller(replica: ReplicaId) -> Origin {
     Origin {
         who: "admin-token:admin".to_owned(),
+        name: String::new(),
         from: "192.0.2.1".to_owned(),
         replica,
     }

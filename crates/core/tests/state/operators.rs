@@ -595,6 +595,7 @@ fn refused_calls_are_recorded_with_their_callers_and_in_bounds() {
     let call = |who: &str| {
         let by = Origin {
             who: who.to_owned(),
+            name: String::new(),
             from: "10.0.0.1".to_owned(),
             replica: REPLICA,
         };

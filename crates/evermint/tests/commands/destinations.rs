@@ -55,7 +55,7 @@ fn vendor_gets(site: &Site, key: &str) -> bool {
             .any(|entry| entry.to_string().contains("api.openai.com"))
     };
     let listed = has_vendor(
-        &site.json(&["provider", "get", "corp"])["credentials"],
+        &site.json(&["provider", "get", "corp"])["provider"]["credentials"],
         "destinations",
     );
     let bound = has_vendor(

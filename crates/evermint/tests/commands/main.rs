@@ -34,6 +34,7 @@ mod output;
 mod proxies;
 mod refresh;
 mod registration;
+mod results;
 mod revocation;
 mod routes;
 mod rules;

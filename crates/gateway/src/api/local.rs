@@ -138,6 +138,9 @@ impl LocalApi {
         let now = authenticator.replica.view.wall();
         let id_token = id_token.expose();
         let operator = provider.logged_in(id_token, client_id, nonce, now);
-        Ok(LocalLogin::User(Arc::new(operator.await?)))
+        let operator = operator
+            .await?
+            .recordable_in(&authenticator.replica.latest());
+        Ok(LocalLogin::User(Arc::new(operator)))
     }
 }

@@ -160,6 +160,7 @@ impl Authenticator {
         if let Some(login) = admin.and_then(|admin| admin.log_in(token)) {
             return Ok(Caller::Operator(Arc::new(Operator {
                 subject: "admin".to_owned(),
+                display_name: String::new(),
                 method: AuthMethod::AdminToken,
                 roles: Roles::admin(),
                 scopes: None,
@@ -201,7 +202,9 @@ impl Authenticator {
         let (mut operator, mut refused) = (None, error::unauthenticated("invalid token"));
         if let Some(oidc) = &self.methods.oidc {
             match oidc.operator(token, self.replica.view.wall()).await {
-                Ok(verified) => operator = Some(Arc::new(verified)),
+                Ok(verified) => {
+                    operator = Some(Arc::new(verified.recordable_in(&self.replica.latest())))
+                }
                 // Not a token for operators.
                 Err(error) if error.reason == Reason::Unauthenticated => refused = error,
                 Err(error) => return Err(error),

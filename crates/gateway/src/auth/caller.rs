@@ -9,7 +9,9 @@ use std::time::Duration;
 use evermint_core::audit::{Origin, TEXT_MAX};
 use evermint_core::id::ReplicaId;
 use evermint_core::port::StateView;
+use evermint_core::state::State;
 use evermint_core::time::UnixMs;
+use evermint_core::version::Feature;
 
 use crate::auth::admin_token::AdminLogin;
 use crate::auth::certificate;
@@ -52,6 +54,8 @@ impl fmt::Display for Caller {
 pub struct Operator {
     /// The name, unique for each authentication method.
     pub subject: String,
+    /// A name that people recognize, for the audit trail. Empty if there is none, or the subject is that name.
+    pub display_name: String,
     /// How it authenticated.
     pub method: AuthMethod,
     /// Decide which methods it may call in each workspace.
@@ -77,11 +81,20 @@ pub enum AuthMethod {
 }
 
 impl Operator {
+    /// Leaves out what the audit trail cannot store at the cluster's feature level.
+    pub(crate) fn recordable_in(mut self, state: &State) -> Self {
+        if !state.has(Feature::CallerNames) {
+            self.display_name.clear();
+        }
+        self
+    }
+
     /// The operator that a certificate names; `None` if it contains no name.
     pub(crate) fn of_certificate(der: &[u8], rules: &[RoleRule]) -> Option<Self> {
         let (names, expires_at) = certificate::read(der)?;
         Some(Self {
             subject: names.first()?.clone(),
+            display_name: String::new(),
             method: AuthMethod::Certificate,
             roles: Roles::granted(rules, &names),
             scopes: None,
@@ -230,8 +243,15 @@ pub(crate) fn client_denied() -> Error {
 pub(crate) fn origin(caller: Option<&Caller>, from: Option<IpAddr>, replica: ReplicaId) -> Origin {
     let mut who = caller.map_or_else(|| "unknown".to_owned(), ToString::to_string);
     who.truncate(who.floor_char_boundary(TEXT_MAX));
+
+    let mut name = match caller {
+        Some(Caller::Operator(operator)) => operator.display_name.clone(),
+        _ => String::new(),
+    };
+    name.truncate(name.floor_char_boundary(TEXT_MAX));
     Origin {
         who,
+        name,
         from: from.map(|ip| ip.to_string()).unwrap_or_default(),
         replica,
     }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tonic::{Code, Status};
 
 use crate::calls::{bearer, by, call, call_with, sandbox_token, sandbox_without_provider};
-use crate::harness::{Harness, config};
+use crate::harness::{Harness, config, credentials, strings};
 use crate::idp::{ISSUER, Idp, Signer, claims, oidc};
 
 const READ: &str = "/evermint.v1.Providers/ListProviders";
@@ -339,5 +339,118 @@ async fn the_subject_of_an_operator_may_create_what_its_role_allows() {
         let request = by(&signer.sign(&claims(role)), create(workspace));
         let created = harness.sandboxes().create_sandbox(request).await;
         assert_eq!(code(created.map(drop)), expected, "{role} in {workspace}");
+    }
+}
+
+#[tokio::test]
+async fn the_audit_trail_names_the_person_once_all_replicas_can_store_the_name() {
+    let signer = Signer::new("k");
+    let harness = guarded(&Idp::new(&[&signer]), oidc()).await;
+    let token = signer.sign(&with(claims("ops"), "email", json!("alice@corp.example")));
+    let create = async |name: &str| {
+        let request = v1::CreateSandboxRequest {
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        harness
+            .sandboxes()
+            .create_sandbox(by(&token, request))
+            .await
+            .unwrap();
+    };
+
+    create("before").await;
+    harness.finish_upgrade();
+    create("after").await;
+
+    let request = v1::ListAuditRequest {
+        who: "alice@".to_owned(),
+        ..Default::default()
+    };
+    let records = harness
+        .audit()
+        .list_audit(by(&token, request))
+        .await
+        .unwrap()
+        .into_inner()
+        .records;
+    let fields = Vec::from_iter(
+        records
+            .iter()
+            .map(|record| ["who", "name", "object"].map(|name| record.fields[name].as_str())),
+    );
+    assert_eq!(
+        fields,
+        [["oidc:alice", "alice@corp.example", "default/after"]]
+    );
+}
+
+#[tokio::test]
+async fn every_way_of_adding_a_destination_needs_the_scope_for_live_tokens() {
+    const URL: &str = "https://other.example/v1";
+    const PROFILE: &str = "id: openai\ncredentials: [{name: key, env_vars: [OPENAI_API_KEY]}]\n\
+                           endpoints: [{host: other.example, port: 443}]\n";
+
+    for (scope, expected) in [
+        ("provider:write inference:write", Code::PermissionDenied),
+        ("provider:write inference:write sandbox:write", Code::Ok),
+    ] {
+        let signer = Signer::new("k");
+        let scoped = Oidc {
+            scopes_claim: Some("scope".to_owned()),
+            ..oidc()
+        };
+        let harness = guarded(&Idp::new(&[&signer]), scoped).await;
+        harness.finish_upgrade();
+        let token = signer.sign(&with(claims("ops"), "scope", json!(scope)));
+
+        let provider = v1::CreateProviderRequest {
+            name: "corp".to_owned(),
+            r#type: "openai".to_owned(),
+            credentials: credentials(&[("OPENAI_API_KEY", "key")]),
+            ..Default::default()
+        };
+        harness
+            .providers()
+            .create_provider(by(&token, provider))
+            .await
+            .unwrap();
+
+        let profile = v1::ImportProfilesRequest {
+            texts: vec![v1::ProfileText {
+                source: "openai.yaml".to_owned(),
+                yaml: PROFILE.to_owned(),
+            }],
+            ..Default::default()
+        };
+        let setting = v1::UpdateProviderRequest {
+            name: "corp".to_owned(),
+            config: strings(&[("base_url", "https://second.example/v1")]),
+            ..Default::default()
+        };
+        let route = v1::SetRouteRequest {
+            provider: "corp".to_owned(),
+            model: "m".to_owned(),
+            url: URL.to_owned(),
+            ..Default::default()
+        };
+        let outcomes = [
+            harness
+                .providers()
+                .update_provider(by(&token, setting))
+                .await
+                .map(drop),
+            harness
+                .profiles()
+                .import_profiles(by(&token, profile))
+                .await
+                .map(drop),
+            harness
+                .inference()
+                .set_route(by(&token, route))
+                .await
+                .map(drop),
+        ];
+        assert_eq!(outcomes.map(code), [expected; 3], "{scope}");
     }
 }

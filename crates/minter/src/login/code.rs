@@ -2,8 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use evermint_core::connector::login::{CODE, LOGIN_VALUES, LoginValues, NO_REFRESH_TOKEN};
+use evermint_core::connector::login::{LOGIN_VALUES, LoginValues, NO_REFRESH_TOKEN};
 use evermint_core::encoding;
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::mint::{Failure, FailureClass, Minted};
 use evermint_core::port::FinishedLogin;
 use evermint_core::profile::login::ConnectionValue;
@@ -19,7 +20,7 @@ use crate::http::transport::IssuerResponse;
 use crate::oauth::client;
 use crate::oauth::exchange::{AUTHORIZATION_CODE, ExchangeRequest, ask, tokens_of};
 use crate::oauth::response::Tokens;
-use crate::oauth::sole_token::SoleToken;
+use crate::oauth::sole_token;
 
 /// Time for one request of a login on the operator's computer.
 pub(super) const TIME: Duration = Duration::from_secs(20);
@@ -28,15 +29,15 @@ type Parameters = Vec<(String, Zeroizing<String>)>;
 
 /// The material for `refresh_token` with which the cluster finishes a login.
 pub(super) fn material(parameters: &[(&str, &str)]) -> Secret {
-    let mut text = Serializer::for_suffix(CODE.to_owned(), CODE.len());
+    let mut text = Serializer::new(String::new());
     text.extend_pairs(parameters);
-    Secret::from(text.finish())
+    LoginMaterial::Code(text.finish().into()).encode()
 }
 
 /// The material for a device login that got no refresh token. It has the form of a code, so a cluster that cannot
 /// serve such a token refuses it before it stores anything.
-pub(super) fn material_of(token: &SoleToken) -> Secret {
-    let stored = token.material();
+pub(super) fn material_of(token: Secret, began: SystemTime, lifetime: Option<Duration>) -> Secret {
+    let stored = sole_token::material(token, began, lifetime);
     material(&[(REFRESH_TOKEN, stored.expose_str().unwrap_or_default())])
 }
 
@@ -69,20 +70,15 @@ pub(crate) async fn finish(
             finished.material = minted.new_material;
             match tokens.refresh_token {
                 Some(refresh_token) => refresh_token,
-                None => SoleToken::new(minted.token, began, minted.lifetime).material(),
+                None => sole_token::material(minted.token, began, minted.lifetime),
             }
         }
     };
-    if let Some(sole) = SoleToken::of(&grant) {
-        (finished.lacks_refresh_token, finished.ends_at) = (true, sole.end);
+    if let LoginMaterial::AccessToken(access) = LoginMaterial::parse(&grant) {
+        (finished.lacks_refresh_token, finished.ends_at) = (true, access.expires_at);
     }
     finished.material.insert(REFRESH_TOKEN.to_owned(), grant);
     Ok(finished)
-}
-
-/// Whether material for `refresh_token` is the code of a login.
-pub(crate) fn is_code(material: &Secret) -> bool {
-    material.expose().starts_with(CODE.as_bytes())
 }
 
 /// Exchanges the code of a hosted login as a mint: once, under a ticket. `None` if the material has no such code.
@@ -120,9 +116,9 @@ async fn exchange(
         if values.needs_refresh_token {
             return Err(failed(NO_REFRESH_TOKEN.to_owned()));
         }
-        let sole = SoleToken::new(minted.token.clone(), began, minted.lifetime);
+        let stored = sole_token::material(minted.token.clone(), began, minted.lifetime);
         let name = REFRESH_TOKEN.to_owned();
-        minted.new_material.insert(name, sole.material());
+        minted.new_material.insert(name, stored);
     }
     let places: Vec<_> = values.wanted.iter().map(|w| w.value.clone()).collect();
     let found = connection::after_token(attempt, &places, &answer, &minted.token).await;
@@ -190,8 +186,10 @@ fn explained(mut failure: Failure) -> Failure {
 
 /// The parameters of a token request with an authorization code; `None` for a refresh token.
 pub(super) fn parameters(material: &Secret) -> Option<Parameters> {
-    let text = material.expose_str()?.strip_prefix(CODE)?;
-    let pairs = form_urlencoded::parse(text.as_bytes());
+    let LoginMaterial::Code(form) = LoginMaterial::parse(material) else {
+        return None;
+    };
+    let pairs = form_urlencoded::parse(form.expose());
     let pairs = pairs.map(|(name, value)| (name.into_owned(), Zeroizing::new(value.into_owned())));
     Some(pairs.collect())
 }

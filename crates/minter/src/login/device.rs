@@ -22,7 +22,6 @@ use crate::http::form::EncodedForm;
 use crate::http::web::WebDeadline;
 use crate::minter::HttpMinter;
 use crate::oauth::exchange::{DEVICE_CODE, Proof, ask};
-use crate::oauth::sole_token::SoleToken;
 use crate::oauth::{client, response};
 use crate::strategy::google;
 
@@ -198,7 +197,7 @@ impl HttpMinter {
                         let found =
                             connection::after_token(&attempt, &login.wanted, &answer, &token);
                         let connection = found.await?;
-                        let sole = || code::material_of(&SoleToken::new(token, began, lifetime));
+                        let sole = || code::material_of(token, began, lifetime);
                         return Ok(LoginGrant {
                             material: tokens.refresh_token.unwrap_or_else(sole),
                             connection,

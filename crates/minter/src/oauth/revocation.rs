@@ -1,6 +1,7 @@
 //! Revokes tokens at an issuer ([RFC 7009](https://www.rfc-editor.org/rfc/rfc7009)), with the same limits
 //! and checks as token requests.
 
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::mint::{Failure, FailureClass, RevokeOrder};
 use evermint_core::profile::revocation::{RequestFormat, TokenKind};
 use evermint_core::secret::Secret;
@@ -14,7 +15,6 @@ use crate::http::transport::IssuerRequest;
 use crate::material::bad_material;
 use crate::oauth::exchange::{ExchangeRequest, RequestAuth};
 use crate::oauth::response::UnusableResponse;
-use crate::oauth::sole_token::SoleToken;
 use crate::oauth::{client, exchange};
 use crate::strategy::interface::CredentialRefresher;
 
@@ -43,12 +43,12 @@ pub(crate) async fn revoke(
     let (mut outcomes, mut tokens) = (Vec::new(), order.tokens.clone());
     if order.with_grant {
         // An idle connection has the token of such a login only in its material.
-        if let Some(sole) = attempt
+        if let Some(LoginMaterial::AccessToken(access)) = attempt
             .material
             .secret(REFRESH_TOKEN)
-            .and_then(SoleToken::of)
+            .map(LoginMaterial::parse)
         {
-            tokens = vec![sole.token];
+            tokens = vec![access.token];
         }
         if by == Some(TokenKind::Access) {
             tokens = Vec::from_iter(tokens.pop());

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
-use evermint_core::connector::login::{CODE, LOGIN_VALUES, LoginValues};
+use evermint_core::connector::login::{LOGIN_VALUES, LoginValues};
 use evermint_core::encoding;
 use evermint_core::mint::{FailureClass, MintOrder};
 use evermint_core::port::{Minter, Prober};
@@ -691,7 +691,7 @@ fn code_order(url: &str) -> MintOrder {
         }],
     });
     let values: LoginValues = serde_json::from_value(values).unwrap();
-    let code = format!("{CODE}code=c-1&code_verifier=v-1");
+    let code = "authorization-code?code=c-1&code_verifier=v-1".to_owned();
     let mut order = support::refresh_order(url);
     order.secrets.extend([
         ("refresh_token".to_owned(), Secret::from(code)),

@@ -403,7 +403,7 @@ async fn an_error_with_status_200_is_no_revocation() {
 
 #[tokio::test]
 async fn the_token_of_an_idle_login_without_a_refresh_token_is_revoked() {
-    let material = format!("{}:lasting", evermint_core::spent::SOLE_TOKEN);
+    let material = "access-token?:lasting".to_owned();
     let idle = |url: &str| RevokeOrder {
         tokens: Vec::new(),
         ..by_profile("gitlab", url, &material)

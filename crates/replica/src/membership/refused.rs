@@ -56,6 +56,7 @@ impl RefusedJoins {
     ) {
         let by = Origin {
             who: "unknown".to_owned(),
+            name: String::new(),
             from: from.map(|ip| ip.to_string()).unwrap_or_default(),
             replica: me,
         };

@@ -622,6 +622,7 @@ async fn proposals_that_are_forwarded_together_get_their_own_outcomes() {
                 // The leader refuses a caller that another replica has authenticated.
                 let by = evermint_core::audit::Origin {
                     who: "somebody".to_owned(),
+                    name: String::new(),
                     from: String::new(),
                     replica: ReplicaId(99),
                 };

@@ -5,6 +5,7 @@ mod connectors;
 mod forms;
 mod issuer;
 mod keyless;
+mod materials;
 mod parity;
 mod providers;
 mod replica;

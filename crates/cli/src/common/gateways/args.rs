@@ -7,7 +7,7 @@ use anyhow::{Context, Result};
 use clap::Args;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
-use evermint_tls::ClientConfigs;
+use evermint_tls::{ClientConfigs, ClientFiles, Files};
 use rustls::sign::CertifiedKey;
 
 use crate::common::out::OutputFormat;
@@ -120,20 +120,22 @@ impl ClientArgs {
     /// # Errors
     /// If a file cannot be read, or the key belongs to another certificate.
     pub fn identity(&self) -> Result<Option<Arc<CertifiedKey>>> {
-        let files = self.client_cert.clone().zip(self.client_key.clone());
-        let Some((certificate, key)) = files else {
+        let Some(files) = self.identity_files() else {
             return Ok(None);
-        };
-        let files = evermint_tls::Files {
-            certificate,
-            key,
-            ca: None,
         };
         let material = files.read().context("cannot use the client certificate")?;
         if let Some(problem) = material.client_problem() {
             evermint_process::stdio::note(&format!("warning: the client certificate {problem}"));
         }
         Ok(Some(material.identity))
+    }
+
+    fn identity_files(&self) -> Option<Files> {
+        Some(Files {
+            certificate: self.client_cert.clone()?,
+            key: self.client_key.clone()?,
+            ca: None,
+        })
     }
 
     /// Reads the certificate authority of the gateways, in PEM.
@@ -150,7 +152,11 @@ impl ClientArgs {
 
     /// Returns the TLS configuration for calls to gateways: the trusted authorities, and the client certificate.
     pub fn tls(&self) -> Result<ClientConfigs> {
-        evermint_tls::trusting(self.authority()?.as_deref(), self.identity()?)
+        let files = ClientFiles {
+            ca: self.tls_ca.clone(),
+            identity: self.identity_files(),
+        };
+        evermint_tls::following(self.authority()?.as_deref(), self.identity()?, &files)
             .context("cannot set up TLS")
     }
 }

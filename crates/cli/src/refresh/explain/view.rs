@@ -27,8 +27,9 @@ impl Render for Explanation {
         ];
         let state = self.fields(page).into_iter();
         fields.extend(state.map(|(name, value)| (name, value.into())));
-        if !refresh.cause.is_empty() {
-            fields.push(("cause", refresh.cause.as_str().into()));
+        let cause = evermint_report::changes::problem(refresh);
+        if !cause.is_empty() {
+            fields.push(("cause", cause.into()));
         }
         fields.push(("next step", self.remedy().into()));
         page.fields(&fields);

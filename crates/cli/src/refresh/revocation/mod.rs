@@ -9,12 +9,14 @@ use anyhow::Result;
 use clap::Args;
 use evermint_process::duration::Time;
 use evermint_process::exit::{NO_OUTCOME, advised};
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 use evermint_proto::v1::revocation::State;
 use tokio::time::Instant;
 
 use crate::common::context::ClientContext;
-use crate::common::view::Deletions;
+use crate::common::deletion::Attempted;
+use crate::common::view::Deletion;
 use crate::provider::consent::ConsentArgs;
 use crate::provider::erasure::ErasureArgs;
 
@@ -46,23 +48,85 @@ pub struct CleanupArgs {
 
 impl CleanupArgs {
     /// Shows the deletions with their revocations. Waits for revocations and erasure, if requested.
-    pub async fn finish(&self, mut done: Deletions, client: &ClientContext) -> Result<ExitCode> {
-        let bound = self.wait.unwrap_or_default().get();
-        for deletion in &mut done.deletions {
-            if self.revoke && deletion.deleted {
-                deletion.revocations = ended(deletion.position, bound, client).await?;
+    pub async fn finish(&self, attempted: Attempted, client: &ClientContext) -> Result<ExitCode> {
+        let Attempted {
+            mut done,
+            mut failure,
+        } = attempted;
+
+        // The deletions are reported even if their revocations cannot be read.
+        for deletion in done.deletions.iter_mut().filter(|_| self.revoke) {
+            match self.revocations_of(deletion, client).await {
+                Ok(revocations) => deletion.revocations = revocations,
+                Err(error) => failure = failure.or(Some(error)),
             }
         }
+        let done = Attempted { done, failure }.into_result(client)?;
         client.out.show(&done)?;
         self.erasure.wait(&done, client).await?;
-        let revocations = done.deletions.iter().flat_map(|d| &d.revocations);
+
         Ok(match self.wait {
-            Some(_) if revocations.clone().any(has_failed) => ExitCode::FAILURE,
-            Some(_) if revocations.clone().any(|r| r.state() == State::Open) => {
-                ExitCode::from(NO_OUTCOME)
-            }
-            Some(_) | None => ExitCode::SUCCESS,
+            Some(_) => exit_code(done.deletions.iter().flat_map(|d| &d.revocations)),
+            None => ExitCode::SUCCESS,
         })
+    }
+
+    async fn revocations_of(
+        &self,
+        deletion: &Deletion,
+        client: &ClientContext,
+    ) -> Result<Vec<v1::Revocation>> {
+        let bound = self.wait.unwrap_or_default().get();
+        if deletion.deleted {
+            return ended(deletion.position, bound, client).await;
+        }
+
+        // The name is that of a provider, or `PROVIDER/KEY`.
+        let (provider, key) = deletion
+            .name
+            .split_once('/')
+            .unwrap_or((&deletion.name, ""));
+        let is_meant =
+            |r: &v1::Revocation| r.user.is_empty() && (key.is_empty() || r.credential_key == key);
+        let earlier = of_earlier_deletion(provider, is_meant, bound, client).await?;
+        if earlier.is_empty() {
+            note(&format!(
+                "warning: nothing of {} was revoked, and no earlier revocation is known",
+                deletion.name
+            ));
+        }
+        Ok(earlier)
+    }
+}
+
+/// The revocations of the newest deletion that `is_meant` selects. A script that repeats a deletion still has to learn
+/// whether the grant is revoked.
+pub(crate) async fn of_earlier_deletion(
+    provider: &str,
+    is_meant: impl Fn(&v1::Revocation) -> bool,
+    bound: Duration,
+    client: &ClientContext,
+) -> Result<Vec<v1::Revocation>> {
+    let known = list(provider, 0, client).await?.revocations;
+    let deletions = known.iter().filter(|r| r.grant && is_meant(r));
+    let Some(position) = deletions.map(|r| r.position).max() else {
+        return Ok(Vec::new());
+    };
+
+    let mut revocations = ended(position, bound, client).await?;
+    revocations.retain(|r| r.user.is_empty() || is_meant(r));
+    Ok(revocations)
+}
+
+/// The exit code of a command that has waited for these revocations.
+pub(crate) fn exit_code<'r>(revocations: impl IntoIterator<Item = &'r v1::Revocation>) -> ExitCode {
+    let states = Vec::from_iter(revocations.into_iter().map(v1::Revocation::state));
+    if states.contains(&State::NotRevoked) {
+        ExitCode::FAILURE
+    } else if states.contains(&State::Open) {
+        ExitCode::from(NO_OUTCOME)
+    } else {
+        ExitCode::SUCCESS
     }
 }
 

@@ -50,6 +50,12 @@ pub(crate) fn summary(revocation: &v1::Revocation, page: &mut Page) {
             page.line(Cell::new(text, Tone::Bad));
             "  try: revoke it in the issuer's console; Evermint has deleted its copy".to_owned()
         }
+        State::Revoked if revocation.generation > 0 => {
+            format!(
+                "{what} was revoked at the issuer (generation {})",
+                revocation.generation
+            )
+        }
         State::Revoked => format!("{what} was revoked at the issuer"),
         State::EndedByItself => format!("{what} expired before it was revoked"),
         State::Open | State::Unspecified => {

@@ -78,14 +78,14 @@ impl Tx<'_> {
             }
             Place::TrialMaterial { credential, name } => {
                 let mut credential = self.credential(credential).ok()?;
-                let changes = credential.refresh.as_mut()?.changes.as_mut()?;
-                replace(changes.trial.as_mut()?.refresh.material.get_mut(name)?)?;
+                let trial = credential.refresh.as_mut()?.trial_mut()?;
+                replace(trial.refresh.material.get_mut(name)?)?;
                 self.put_credential(credential);
             }
             Place::UndoMaterial { credential, name } => {
                 let mut credential = self.credential(credential).ok()?;
                 let changes = credential.refresh.as_mut()?.changes.as_mut()?;
-                replace(changes.undo.as_mut()?.material.get_mut(name)?)?;
+                replace(changes.legacy_undo.as_mut()?.material.get_mut(name)?)?;
                 self.put_credential(credential);
             }
             Place::PendingMaterial { credential, name } => {

@@ -41,13 +41,9 @@ impl Tx<'_> {
         removed.retain(|name| !material.contains_key(name));
 
         let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-        let pending = refresh
-            .change_at(self.stamp.position)
-            .pending
-            .get_or_insert_default();
+        let mut pending = refresh.pending().cloned().unwrap_or_default();
         pending.testers.clone_from(testers);
-        pending.attempts = 0;
-        pending.refusal = None;
+        pending.restart();
         pending.queue.push(Amendment {
             asked: self.stamp.position,
             by: self.by.cloned(),
@@ -56,6 +52,9 @@ impl Tx<'_> {
             removed,
             settings: Some((update.config.clone(), update.connector.clone())),
         });
+        refresh
+            .change_at(self.stamp.position)
+            .begin_amendments(pending);
 
         let holder = template.id.clone();
         let name = format!("{}/{}", connector.workspace, connector.name);
@@ -93,8 +92,7 @@ impl Tx<'_> {
 
         self.update_pending(holder, |pending| {
             pending.testers = testers;
-            pending.attempts = 0;
-            pending.refusal = None;
+            pending.restart();
         });
         self.wake_tester(holder);
     }
@@ -109,7 +107,7 @@ impl Tx<'_> {
             !refresh.is_logging_in() && !matches!(token, Some(GrantToken::Access(_)));
 
         has_refresh_token
-            && connection.has_working_grant()
+            && connection.has_accepted_grant()
             && !self.state.has_former_client(connection)
     }
 
@@ -119,7 +117,7 @@ impl Tx<'_> {
         let mut template = self.sole_credential(&self.connector(update.id)?)?;
         let refresh = template.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         self.cancel_amendments(refresh);
-        refresh.change_at(self.stamp.position).rejected = None;
+        refresh.change_at(self.stamp.position).forget_rejection();
 
         // This is the only case in which the client id may change while there are connections.
         if command.rollout == Rollout::Registered

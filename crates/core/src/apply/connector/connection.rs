@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::refusal;
+use crate::amendment::Pending;
 use crate::apply::provider::check_count;
 use crate::apply::refresh::drop_doubt;
 use crate::apply::{Tx, changed};
-use crate::change::Trial;
 use crate::command::{
     ConfigureRefresh, Connect, DeleteConnection, Done, ImportConnections, Kind, NewRefresh,
     Outcome, Refusal,
@@ -52,13 +52,9 @@ impl Tx<'_> {
         let is_working = credential.has_working_grant();
         match credential.refresh.as_mut().filter(|_| is_working) {
             Some(refresh) => {
-                let changes = refresh.change_at(self.stamp.position);
-                changes.rejected = None;
-                changes.trial = Some(Box::new(Trial {
-                    refresh: next,
-                    token: None,
-                    doubt: None,
-                }));
+                refresh
+                    .change_at(self.stamp.position)
+                    .start_trial(next, None);
             }
             None => {
                 if self.state.has(Feature::ConnectionCleanup) {
@@ -155,10 +151,7 @@ impl Tx<'_> {
         self.touch_sandboxes(connection.connector, &BTreeSet::from([&connection.user]));
         self.audit_routine_change("delete-connection", described(&provider));
         if was_tester {
-            self.update_pending(&holder, |pending| {
-                pending.attempts = 0;
-                pending.refusal = None;
-            });
+            self.update_pending(&holder, Pending::restart);
             self.wake_tester(&holder);
             self.replace_lost_testers(&holder);
         }

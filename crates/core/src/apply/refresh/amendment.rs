@@ -1,6 +1,6 @@
 //! Tests [amendments](crate::amendment), and applies or rejects them by the outcome of mints.
 
-use crate::amendment::{Amendment, Pending};
+use crate::amendment::{Amendment, Pending, Turn};
 use crate::apply::Tx;
 use crate::apply::refresh::change::TrialEnd;
 use crate::apply::refresh::make_due;
@@ -38,8 +38,8 @@ impl Tx<'_> {
             ..Pending::default()
         };
         let changes = refresh.change_at(self.stamp.position);
-        changes.rejected = None;
-        changes.pending = Some(Box::new(pending));
+        changes.forget_rejection();
+        changes.begin_amendments(pending);
 
         if !refresh.is_restored() {
             make_due(refresh, self.stamp.at);
@@ -49,9 +49,8 @@ impl Tx<'_> {
     /// Discards the pending amendments, because a newer change supersedes them.
     pub(crate) fn cancel_amendments(&mut self, refresh: &mut Refresh) {
         if let Some(changes) = &mut refresh.changes
-            && changes.pending.take().is_some()
+            && changes.cancel_amendments()
         {
-            changes.waiting = None;
             self.require_log_purge();
         }
     }
@@ -67,9 +66,10 @@ impl Tx<'_> {
 
         let asked = pending.queue.first()?.asked;
         let is_tester = self.is_tester(credential);
-        let uses_amendment = pending.is_needed || (is_tester && pending.attempts.is_multiple_of(2));
+        let uses_amendment =
+            pending.is_needed || (is_tester && matches!(pending.turn, Turn::Amendment { .. }));
         if is_tester {
-            self.update_pending(&holder, |pending| pending.attempts += 1);
+            self.update_pending(&holder, |pending| pending.turn = pending.turn.next());
         }
 
         let mut credential = self.credential(id).ok()?;
@@ -104,7 +104,7 @@ impl Tx<'_> {
         if ticket.amendment == Some(pending.queue.first()?.asked) {
             return self.accept_amendment(&holder);
         }
-        if !self.is_tester(credential) || pending.attempts == 0 {
+        if !self.is_tester(credential) || pending.turn == Turn::FIRST {
             return None;
         }
 
@@ -146,9 +146,7 @@ impl Tx<'_> {
             None => {
                 credential.is_connection()
                     && client
-                        .changes
-                        .as_ref()?
-                        .amended
+                        .last_amendment()
                         .is_some_and(|(_, at)| ticket.granted_at <= at)
             }
         };
@@ -166,7 +164,7 @@ impl Tx<'_> {
 
         if blames_client && used_amendment {
             self.reject_amendment(&holder, failure.cause.clone());
-            let is_undisturbed = pending.attempts == 1;
+            let is_undisturbed = pending.turn == Turn::FIRST.next();
             return if is_undisturbed {
                 pending.former_due.or(again)
             } else {
@@ -278,8 +276,7 @@ impl Tx<'_> {
             pending
                 .testers
                 .retain(|provider| *provider != tester.id.provider);
-            pending.attempts = 0;
-            pending.refusal = None;
+            pending.restart();
         });
         if self.state.tester_of(&holder).is_some() {
             self.wake_tester(&holder);
@@ -290,7 +287,7 @@ impl Tx<'_> {
             .state
             .connections_of(holder.provider, "")
             .filter_map(|connection| self.state.sole_credential(connection))
-            .any(|other| other.id != tester.id && other.has_working_grant());
+            .any(|other| other.id != tester.id && other.has_accepted_grant());
         if refusal.class == FailureClass::GrantRefused && !has_working_user {
             // The issuer did not object to the client, and nobody is left to cut off.
             self.accept_amendment(&holder);
@@ -303,8 +300,9 @@ impl Tx<'_> {
         let mut credential = self.credential(holder).ok()?;
         let refresh = credential.refresh.as_mut()?;
         refresh.pending_mut()?.is_needed = false;
-        let amendment = take_first(refresh)?;
-        refresh.change_at(self.stamp.position).amended = Some((amendment.asked, self.stamp.at));
+        let amendment = refresh.changes.as_mut()?.finish_amendment()?;
+        refresh.change_at(self.stamp.position).results.amended =
+            Some((amendment.asked, self.stamp.at));
         self.require_log_purge();
 
         if amendment.settings.is_some() {
@@ -312,14 +310,18 @@ impl Tx<'_> {
             return self.apply_connector_amendment(holder, &amendment);
         }
         amendment.apply_to(refresh);
+
+        let was = self.credential(holder).ok()?;
+        self.hold_token_of(&was, refresh);
         self.put_credential(credential);
+        self.renew_derived(&was);
         Some(())
     }
 
     fn reject_amendment(&mut self, holder: &CredentialId, cause: String) -> Option<()> {
         let mut credential = self.credential(holder).ok()?;
         let refresh = credential.refresh.as_mut()?;
-        let asked = take_first(refresh)?.asked;
+        let asked = refresh.changes.as_mut()?.finish_amendment()?.asked;
         self.reject(refresh, asked, cause);
         self.put_credential(credential);
         Some(())
@@ -331,26 +333,4 @@ fn own_ticket(credential: &Credential, id: TicketId) -> Option<&Ticket> {
     credential.open_ticket().filter(|ticket| {
         ticket.id == id && ticket.derived.is_none() && credential.refresh_of(ticket.epoch).is_some()
     })
-}
-
-/// Removes the amendment that was under test, and starts the test of the next one.
-fn take_first(refresh: &mut Refresh) -> Option<Amendment> {
-    let changes = refresh.changes.as_mut()?;
-    let Pending {
-        queue,
-        testers,
-        is_needed,
-        ..
-    } = *changes.pending.take()?;
-    let (first, rest) = queue.split_first()?;
-
-    if !rest.is_empty() {
-        changes.pending = Some(Box::new(Pending {
-            queue: rest.to_vec(),
-            testers,
-            is_needed,
-            ..Pending::default()
-        }));
-    }
-    Some(first.clone())
 }

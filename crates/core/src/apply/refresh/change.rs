@@ -3,14 +3,14 @@
 //! A gateway opens the stored material to prepare these commands. Each names the
 //! [revision](Refresh::revision) that the gateway saw, and is refused as stale for another one.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::earlier_releases::retime_undo;
 use super::make_due;
 use crate::apply::provider::check_count;
 use crate::apply::{Tx, changed};
 use crate::audit::MintEnd;
-use crate::change::{Changes, Rejected, TRIES_MAX, Trial, Undo};
+use crate::change::{Changes, Rejected, TRIES_MAX, Trial};
 use crate::command::{AmendRefresh, ConfigureRefresh, Done, Outcome, Refusal, ReplaceGrant};
 use crate::credential::{
     Credential, Phase, Prospect, Reason, Refresh, Settled, Ticket, TicketEnd, Verdict,
@@ -22,7 +22,6 @@ use crate::id::Position;
 use crate::mint::{Failure, FailureClass, SealedMint};
 use crate::provider::limit;
 use crate::refresh;
-use crate::small_map::SmallMap;
 use crate::spent::REFRESH_TOKEN;
 use crate::time::millis;
 use crate::version::Feature;
@@ -98,13 +97,9 @@ impl Tx<'_> {
         let epoch = next.epoch;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
         self.cancel_amendments(refresh);
-        let changes = refresh.change_at(self.stamp.position);
-        changes.rejected = None;
-        let replaced = changes.trial.replace(Box::new(Trial {
-            refresh: next,
-            token,
-            doubt: None,
-        }));
+        let replaced = refresh
+            .change_at(self.stamp.position)
+            .start_trial(next, token);
         if replaced.is_some() {
             self.require_log_purge();
         }
@@ -150,7 +145,7 @@ impl Tx<'_> {
             || (is_working && refresh.health.verdict != Verdict::Misconfigured);
 
         // An undo from before the upgrade means that the stored material is itself untested.
-        let has_undo = refresh.changes.iter().any(|changes| changes.undo.is_some());
+        let has_undo = refresh.legacy_undo().is_some();
         if changes_request && can_return && !has_undo && self.state.has(Feature::PendingAmendments)
         {
             self.stage_amendment(&mut refresh, command);
@@ -174,17 +169,13 @@ impl Tx<'_> {
             }
         }
 
-        let undo = (changes_request && can_return).then(|| self.undo_of(&credential, &refresh));
-        let changes = refresh.change_at(self.stamp.position);
-        changes.rejected = None;
-        changes.undo = changes.undo.take().or(undo);
-        match &mut changes.undo {
-            Some(undo) if changes_request => {
-                (undo.asked, undo.attempt) = (self.stamp.position, credential.attempt);
-            }
-            Some(undo) => undo.config = undo.config.with_timing_of(config),
-            None => {}
+        if changes_request {
+            self.keep_undo(&credential, &mut refresh, can_return);
+        } else {
+            retime_undo(&mut refresh, config);
         }
+        refresh.change_at(self.stamp.position).forget_rejection();
+
         if material != refresh.material {
             self.require_log_purge();
         }
@@ -220,19 +211,6 @@ impl Tx<'_> {
         Ok(())
     }
 
-    fn undo_of(&self, credential: &Credential, refresh: &Refresh) -> Box<Undo> {
-        let mut material = refresh.material.clone();
-        material.retain(|name, _| name != REFRESH_TOKEN);
-        Box::new(Undo {
-            asked: self.stamp.position,
-            attempt: credential.attempt,
-            config: refresh.config.as_ref().clone(),
-            material,
-            due: (refresh.due_at, refresh.due_reason),
-            health: refresh.health.clone(),
-        })
-    }
-
     /// Calculates again when the current value is replaced.
     fn schedule(&self, credential: &Credential, refresh: &mut Refresh) {
         let Some(value) = served(credential) else {
@@ -252,7 +230,7 @@ impl Tx<'_> {
         let Some(mut old) = credential.refresh.take() else {
             return;
         };
-        let trial = old.changes.as_mut().and_then(|c| c.trial.take());
+        let trial = old.changes.as_mut().and_then(|changes| changes.end_trial());
         credential.refresh = Some(match trial {
             Some(trial) => Refresh {
                 early_from: old.early_from,
@@ -298,11 +276,11 @@ impl Tx<'_> {
             return;
         };
         let now = self.stamp.at;
-        changes.rejected.take_if(|r| r.at + REJECTION_SHOWN <= now);
-        let confirmed = changes.undo.take_if(|undo| undo.attempt < ticket.attempt);
-        if confirmed.is_some() {
-            self.require_log_purge();
-        }
+        changes
+            .results
+            .rejected
+            .take_if(|r| r.at + REJECTION_SHOWN <= now);
+        self.confirm_undo(changes, ticket);
     }
 
     /// Ends the ticket of a trial without a value. The working grant continues as if there had been no ticket.
@@ -310,8 +288,7 @@ impl Tx<'_> {
         let ticket = credential.ticket().cloned();
         let ticket = ticket.ok_or(Refusal::TicketNotCurrent)?;
         let refresh = credential.refresh.as_mut().ok_or(Refusal::NoRefresh)?;
-        let trial = refresh.changes.as_mut().and_then(|c| c.trial.as_mut());
-        let trial = trial.ok_or(Refusal::TicketNotCurrent)?;
+        let trial = refresh.trial_mut().ok_or(Refusal::TicketNotCurrent)?;
         credential.phase = match trial.doubt.take() {
             Some(doubt) => Phase::InDoubt(Box::new(doubt)),
             None => Phase::Idle,
@@ -367,43 +344,16 @@ impl Tx<'_> {
 
     /// Deletes the trial of `refresh`, and returns it.
     pub(crate) fn reject_trial(&mut self, refresh: &mut Refresh, cause: String) -> Option<Trial> {
-        let trial = refresh.changes.as_mut()?.trial.take()?;
+        let trial = refresh.changes.as_mut()?.end_trial()?;
         self.reject(refresh, Position(trial.refresh.epoch.0), cause);
         Some(*trial)
     }
 
-    /// Returns to the request that minted, if the issuer refuses a changed one. Returns whether it did.
-    pub(crate) fn undo_amendment(
-        &mut self,
-        refresh: &mut Refresh,
-        ticket: &Ticket,
-        failure: &Failure,
-    ) -> bool {
-        // A user's connection tests the change of its connector only once.
-        let ends = failure.class.is_refusal() || refresh.connector().is_some();
-        let is_tested = |undo: &mut Box<Undo>| ends && undo.attempt < ticket.attempt;
-        let changes = refresh.changes.as_mut();
-        let Some(undo) = changes.and_then(|c| c.undo.take_if(is_tested)) else {
-            return false;
-        };
-        let mut material = BTreeMap::from(undo.material);
-        let token = refresh.material.get(REFRESH_TOKEN).cloned();
-        material.extend(token.map(|token| (REFRESH_TOKEN.to_owned(), token)));
-        refresh.material = SmallMap::from(material);
-        refresh.config = undo.config.interned();
-        refresh.health = undo.health;
-        if refresh.due_reason != Reason::Rotate {
-            (refresh.due_at, refresh.due_reason) = undo.due;
-        }
-        self.reject(refresh, undo.asked, failure.cause.clone());
-        true
-    }
-
     pub(crate) fn reject(&mut self, refresh: &mut Refresh, asked: Position, cause: String) {
         let at = self.stamp.at;
-        let changes = refresh.change_at(self.stamp.position);
-        changes.waiting.take_if(|waiting| waiting.asked == asked);
-        changes.rejected = Some(Box::new(Rejected { asked, at, cause }));
+        refresh
+            .change_at(self.stamp.position)
+            .record_rejection(Rejected { asked, at, cause });
         self.require_log_purge();
     }
 }

@@ -144,19 +144,20 @@ impl Tx<'_> {
         let Some(refresh) = &mut credential.refresh else {
             return;
         };
-        let trial = refresh.changes.as_mut().and_then(|c| c.trial.as_mut());
+        let consumes = refresh.config.strategy.consumes_material();
+        let trial = refresh.trial_mut();
         let doubt = match &mut credential.phase {
             Phase::InDoubt(doubt) => Some(doubt.as_mut()),
             Phase::Idle | Phase::Ticketed(_) => trial.and_then(|trial| trial.doubt.as_mut()),
         };
-        let consumes = refresh.config.strategy.consumes_material();
         let Some(doubt) = doubt.filter(|doubt| consumes && !doubt.is_lost()) else {
             return;
         };
         doubt.prospect = prospect;
+        let remedy = failure.map(|f| f.remedy.clone()).filter(|r| !r.is_empty());
+        let remedy = remedy.unwrap_or_else(|| usual_remedy(doubt));
         if refresh.health.verdict == Verdict::InDoubt {
-            let remedy = failure.map(|f| f.remedy.clone()).filter(|r| !r.is_empty());
-            refresh.health.remedy = remedy.unwrap_or_else(|| usual_remedy(doubt));
+            refresh.health.remedy = remedy;
         }
         self.reconsider_doubt(&mut credential);
         self.put_credential(credential);

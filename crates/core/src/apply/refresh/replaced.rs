@@ -6,11 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::replaced_tokens::authenticate_as;
 use crate::apply::Tx;
 use crate::credential::{Credential, Refresh};
 use crate::id::CredentialId;
 use crate::profile::revocation::Reach;
-use crate::revocation::{End, HELD_MAX, Revocation};
+use crate::revocation::{End, HELD_MAX, Revocation, Target};
 use crate::spent::REFRESH_TOKEN;
 use crate::version::Feature;
 
@@ -27,6 +28,7 @@ impl Tx<'_> {
             Some(new) if new.epoch == old.epoch => {}
             Some(new) => {
                 self.hold(was, old, new);
+                self.hold_token_of(was, new);
                 self.pass_on_deferred(was, new);
             }
             None => {
@@ -73,7 +75,7 @@ impl Tx<'_> {
     }
 
     /// The held revocations of a credential, the oldest first.
-    fn held(&self, id: &CredentialId) -> Vec<Revocation> {
+    pub(super) fn held(&self, id: &CredentialId) -> Vec<Revocation> {
         let all = self.state.revocations_of(id).map(Arc::as_ref);
         all.filter(|r| {
             r.work()
@@ -91,12 +93,18 @@ impl Tx<'_> {
             if let Some(provider) = self.state.providers.get(&credential.id.provider) {
                 revocation.provider = provider.name.clone();
             }
+            let target = revocation.target;
             let Some((work, refresh)) = revocation.work_mut().zip(credential.refresh.as_ref())
             else {
                 continue;
             };
             work.is_held = false;
             work.start_at(self.stamp.at);
+            if target != Target::Grant {
+                authenticate_as(work, refresh);
+                continue;
+            }
+
             // The client may have got another secret.
             let is_same_place = refresh.config.has_client_of(&work.config)
                 && refresh.config.revoke_url == work.config.revoke_url;

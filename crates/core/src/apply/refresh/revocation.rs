@@ -109,8 +109,8 @@ impl Tx<'_> {
         })?;
         let mut credential = self.credential(id)?;
         let generation = credential.generation;
-        let minted = minted_value(&credential).is_some();
-        if let Some(refresh) = credential.refresh.as_mut().filter(|_| minted) {
+        let has_tokens = minted_value(&credential).is_some() || !self.held_tokens(id).is_empty();
+        if let Some(refresh) = credential.refresh.as_mut().filter(|_| has_tokens) {
             refresh.pending_revocation = Some(Box::new(PendingRevocation {
                 generation,
                 asked: self.stamp.position,
@@ -129,10 +129,20 @@ impl Tx<'_> {
         refresh: &mut Refresh,
         old: Option<Value>,
     ) {
+        self.forget_expired_tokens(&credential.id);
         let Some(pending) = refresh.pending_revocation.take() else {
             return;
         };
-        let old = old.filter(|v| v.generation == pending.generation);
+
+        let old =
+            old.filter(|v| v.generation == pending.generation && v.position.0 > refresh.epoch.0);
+        self.release_tokens(
+            &credential.id,
+            refresh,
+            &pending,
+            old.as_ref().map(|old| old.generation),
+        );
+
         let token = old.as_ref().and_then(|v| v.outputs.get(&credential.id.key));
         let (Some(old), Some(token)) = (&old, token) else {
             return;
@@ -411,7 +421,7 @@ impl Tx<'_> {
         self.open(id, credential, Target::Grant, work)
     }
 
-    fn new_work(&self, id: &CredentialId, refresh: &Refresh, due_at: UnixMs) -> Work {
+    pub(super) fn new_work(&self, id: &CredentialId, refresh: &Refresh, due_at: UnixMs) -> Work {
         let is_lasting = self.state.has(Feature::LastingRevocations);
         let mut work = Work {
             config: refresh.config.as_ref().clone(),
@@ -438,7 +448,7 @@ impl Tx<'_> {
         work
     }
 
-    fn open(
+    pub(super) fn open(
         &self,
         id: RevocationId,
         credential: &Credential,
@@ -571,7 +581,7 @@ impl Tx<'_> {
 }
 
 /// The value, if the current refresh minted it. Other values must not be sent to its issuer.
-fn minted_value(credential: &Credential) -> Option<&Value> {
+pub(super) fn minted_value(credential: &Credential) -> Option<&Value> {
     let refresh = credential.refresh.as_ref()?;
     let value = credential.value.as_ref();
     value.filter(|v| v.position.0 > refresh.epoch.0)

@@ -16,9 +16,6 @@ pub const LOGIN_TIME: Duration = Duration::from_secs(900);
 /// Maximum number of unfinished logins of one workspace.
 pub const LOGINS_MAX: usize = 20_000;
 
-/// Marks an authorization code in the place of a refresh token. The parameters of its token request follow as a form.
-pub const CODE: &str = "authorization-code?";
-
 /// The name of the [`LoginValues`] in the secret material. Only a refresh that has them sends a code, and no strategy
 /// takes them from an operator. The commit of its first mint removes them.
 pub const LOGIN_VALUES: &str = "login_values";

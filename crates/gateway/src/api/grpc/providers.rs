@@ -126,7 +126,7 @@ impl Providers for Services {
         let (provider, refreshes) = self.registered(&written);
         Ok(Response::new(v1::UpdateProviderResponse {
             pending: written.result.is_pending,
-            unchanged_material: false,
+            unchanged_material: written.result.is_material_unchanged(),
             known_refresh_token: written.result.is_token_known(),
             provider,
             position: written.position.0,

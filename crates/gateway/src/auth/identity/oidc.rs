@@ -12,6 +12,9 @@ use crate::auth::roles::{RoleRule, Roles};
 use crate::error::{self, Error};
 use crate::ports::Web;
 
+/// The claims that name a person, best first (OpenID Connect Core §5.1). Microsoft Entra uses `upn` instead.
+const NAME_CLAIMS: [&str; 4] = ["email", "preferred_username", "upn", "name"];
+
 /// The OpenID provider, and how its claims grant roles.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Oidc {
@@ -93,8 +96,15 @@ impl OidcVerifier {
         let subject = claims.subject();
         let subject = subject.ok_or_else(|| error::unauthenticated("invalid token"))?;
         let values = claims.values(&self.oidc.roles_claim, false);
+
+        // Users can often edit these claims, and the name ends up on terminals.
+        let mut names = NAME_CLAIMS
+            .iter()
+            .flat_map(|claim| claims.values(claim, false));
+        let name = names.find(|name| !name.is_empty() && !name.contains(char::is_control));
         Ok(Operator {
             subject: subject.to_owned(),
+            display_name: name.filter(|name| name != subject).unwrap_or_default(),
             method: AuthMethod::Oidc,
             roles: Roles::granted(&self.oidc.roles, &values),
             scopes: None,

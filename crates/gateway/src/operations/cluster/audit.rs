@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use evermint_core::audit::{AuditEvent, AuditRecord, EventKind, Origin, RefusedCalls};
-use evermint_core::command::{Command, Kind, RecordDeniedCalls};
-use evermint_core::id::{CredentialId, CredentialKey, Name, Position, ProviderId, Workspace};
+use evermint_core::audit::{AuditRecord, EventKind, Origin, RefusedCalls};
+use evermint_core::command::{Command, RecordDeniedCalls};
+use evermint_core::id::{CredentialKey, Name, Position, Workspace};
 use evermint_core::port::ProposeError;
 use evermint_core::state::State;
 
+use super::audit_subject::AuditSubject;
 use crate::auth::caller::{Call, Permit};
 use crate::auth::roles::{Role, RoleTarget};
 use crate::error::{self, Error};
@@ -17,11 +18,11 @@ use crate::operations::page::PageRequest;
 /// A filter for records.
 pub(crate) struct AuditFilter {
     pub(crate) workspace: Workspace,
-    /// A provider, by name or id. Deleted providers have only an id.
+    /// A provider or connector, by name or id. It may be deleted.
     pub(crate) provider: Option<Name>,
     pub(crate) key: Option<CredentialKey>,
     pub(crate) kind: Option<EventKind>,
-    /// Prefix of the caller.
+    /// Prefix of the caller, or of the person's name.
     pub(crate) who: String,
     /// Only records after this position.
     pub(crate) since: Position,
@@ -46,13 +47,16 @@ impl Operations {
     ) -> Result<AuditPage, Error> {
         call.require(Role::Reader, RoleTarget::Everywhere)?;
         let state = self.state();
-        let find = |name| About::find(&state, &filter.workspace, name);
+        let find = |name| AuditSubject::find(&state, &filter.workspace, name);
         let about = filter.provider.as_ref().map(find).transpose()?;
         let matches = |record: &&Arc<AuditRecord>| {
-            let who = record.by.as_ref().map_or("", |by| &by.who);
+            let (who, name) = record
+                .by
+                .as_ref()
+                .map_or(("", ""), |by| (&by.who, &by.name));
             let event = &record.event;
             filter.kind.is_none_or(|kind| kind == event.into())
-                && who.starts_with(&filter.who)
+                && (who.starts_with(&filter.who) || name.starts_with(&filter.who))
                 && record.position > filter.since
                 && about
                     .as_ref()
@@ -114,51 +118,5 @@ impl Operations {
     ) -> Result<(), ProposeError> {
         let command = Command::RecordDeniedCalls(RecordDeniedCalls { calls });
         self.ports.proposer.propose(command).await.map(drop)
-    }
-}
-
-/// The provider of the wanted records.
-struct About {
-    id: ProviderId,
-    /// Its name in records of changes; `None` if it is deleted.
-    object: Option<String>,
-}
-
-impl About {
-    fn find(state: &State, workspace: &Workspace, name: &Name) -> Result<Self, Error> {
-        let named = state.provider_named(workspace, name);
-        let id = named.map(|p| p.id).or_else(|| name.as_str().parse().ok());
-        Ok(Self {
-            id: id.ok_or_else(|| error::not_found(Kind::Provider, name))?,
-            object: named.map(|_| format!("{workspace}/{name}")),
-        })
-    }
-
-    fn matches(&self, event: &AuditEvent, key: Option<&CredentialKey>) -> bool {
-        match event {
-            AuditEvent::Mint { credential, .. } | AuditEvent::Revocation { credential, .. } => {
-                credential.provider == self.id && key.is_none_or(|key| *key == credential.key)
-            }
-            AuditEvent::Refused(_) => false,
-            AuditEvent::Change { command, object } if command == "read-token" => {
-                let mut words = object.split(' ');
-                words.next() == self.object.as_deref()
-                    && key.is_none_or(|key| words.next() == Some(key.as_str()))
-            }
-            AuditEvent::Change { command, object } => match key {
-                Some(key) => {
-                    let id = CredentialId {
-                        provider: self.id,
-                        key: key.clone(),
-                    };
-                    *object == id.to_string()
-                }
-                None => {
-                    object.starts_with(&format!("{}:", self.id))
-                        || (command.ends_with("-provider")
-                            && self.object.as_ref().is_some_and(|name| name == object))
-                }
-            },
-        }
     }
 }

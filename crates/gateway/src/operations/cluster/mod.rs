@@ -1,6 +1,7 @@
 //! The cluster: status, members and join tokens.
 
 pub(crate) mod audit;
+mod audit_subject;
 pub(crate) mod diagnosis;
 mod erasure;
 pub(crate) mod identity;

@@ -111,11 +111,11 @@ impl Operations {
         order
             .config
             .fixed_urls
-            .extend(planned.login.api_urls.clone());
+            .extend(planned.login.lookups.api_urls.clone());
         let finished = self
             .ports
             .prober
-            .finish_login(order, &planned.login.wanted)
+            .finish_login(order, &planned.login.lookups.wanted)
             .await;
         let finished = finished.map_err(|failure| {
             error::not_written(Reason::LoginFailed, "the login did not succeed", &failure)

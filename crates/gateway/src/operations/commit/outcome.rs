@@ -1,6 +1,7 @@
 //! Finds out what became of a committed change that a mint has to test.
 
-use evermint_core::credential::Credential;
+use evermint_core::amendment::Turn;
+use evermint_core::credential::{Credential, Refresh};
 use evermint_core::id::{CredentialId, Position};
 use evermint_core::state::State;
 use tokio::time::Instant;
@@ -118,12 +119,9 @@ fn of_amendment(state: &State, holder: &Credential, asked: Position) -> Option<T
         return is_stalled(state, holder).then_some(TestOutcome::Pending);
     }
 
-    let changes = holder
-        .refresh
-        .as_ref()
-        .and_then(|refresh| refresh.changes.as_deref());
-    let rejected = changes.and_then(|changes| changes.rejected.as_deref());
-    let applied = changes.and_then(|changes| changes.amended);
+    let refresh = holder.refresh.as_ref();
+    let rejected = refresh.and_then(Refresh::rejected);
+    let applied = refresh.and_then(Refresh::last_amendment);
     Some(match (rejected, applied) {
         (Some(rejected), _) if rejected.asked == asked => {
             TestOutcome::Rejected(rejected.cause.clone())
@@ -144,7 +142,7 @@ fn is_stalled(state: &State, holder: &Credential) -> bool {
 
     let was_tried = state
         .pending_of(&holder.id)
-        .is_some_and(|pending| pending.attempts > 0 && pending.refusal.is_none());
+        .is_some_and(|pending| pending.turn != Turn::FIRST && pending.refusal.is_none());
     tester.refresh.iter().any(|refresh| {
         let is_failing = was_tried && refresh.failures > 0 && tester.ticket().is_none();
         refresh.is_restored() || (holder.is_template() && is_failing)

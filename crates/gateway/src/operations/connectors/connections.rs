@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use evermint_core::command::{ApplyPlan, Command, Done, ImportConnections, ImportedGrant, Kind};
 use evermint_core::connector::UserId;
-use evermint_core::connector::login::CODE;
 use evermint_core::credential::Credential;
 use evermint_core::granted::Granted;
 use evermint_core::id::{CredentialId, Position, ProviderId};
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
@@ -159,7 +159,7 @@ impl Operations {
             let known = state
                 .connection(connector.id, &grant.user)
                 .and_then(|known| state.sole_credential(known));
-            let problem = if token.expose().starts_with(CODE.as_bytes()) {
+            let problem = if matches!(LoginMaterial::parse(token), LoginMaterial::Code(_)) {
                 Some("is not a valid refresh token".to_owned())
             } else if users
                 .insert(prints[0].0, grant.user.clone())

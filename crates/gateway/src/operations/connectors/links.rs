@@ -303,7 +303,7 @@ impl Operations {
         let working = state
             .credentials
             .get(&credential)
-            .filter(|c| c.has_working_grant());
+            .filter(|c| c.has_accepted_grant());
         let stored = working
             .map(|c| self.sealer().open_material(c))
             .transpose()?;

@@ -11,8 +11,9 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use evermint_core::command::{AdvanceLogin, Command};
-use evermint_core::connector::login::{CODE, Login, LoginStage};
+use evermint_core::connector::login::{Login, LoginStage};
 use evermint_core::id::Name;
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::profile::login::{ExpectedIssuer, ValueSource};
 use evermint_seal::LoginKey;
 use url::Url;
@@ -195,13 +196,17 @@ fn verifier(opened: &LoginKey) -> Zeroizing<String> {
 fn take_code(pending: &mut Pending, redirect: &Redirect, verifier: &str) -> Result<(), String> {
     let code = redirect.get("code");
     let code = code.filter(|code| (1..=CODE_MAX).contains(&code.len()));
-    let mut form = Serializer::for_suffix(CODE.to_owned(), CODE.len());
+    let mut form = Serializer::new(String::new());
     form.append_pair("code", code.ok_or("the redirect has no usable code")?)
         .append_pair("redirect_uri", &pending.redirect_uri);
     if pending.uses_pkce {
         form.append_pair("code_verifier", verifier);
     }
-    pending.code = form.finish();
+    let code = LoginMaterial::Code(form.finish().into()).encode();
+    code.expose_str()
+        .unwrap_or_default()
+        .clone_into(&mut pending.code);
+
     let values = &mut pending.deferred.values;
     for wanted in values
         .wanted

@@ -212,7 +212,7 @@ impl Operations {
         let redirect_uri = self.page_url(CALLBACK)?;
         let client = client_of(&plan.config);
         let mut rules = plan.login.rules.clone();
-        rules.add_target(&plan.config.material);
+        rules.add_target(&plan.config.material, &plan.config.token_url);
         let mut parameters = rules.page_parameters(&login.scopes);
         let mut page = web_address(&login.page)
             .map_err(|problem| error::invalid_field(&entry("config", setting::PAGE), problem))?;
@@ -227,6 +227,7 @@ impl Operations {
         settings.extend(known.clone());
         let found = self.profile_of(&planned.provider);
         let wanted = login
+            .lookups
             .wanted
             .iter()
             .filter_map(|value| found.as_ref()?.profile().wanted_value(value, &settings));
@@ -248,7 +249,7 @@ impl Operations {
                     wanted,
                     needs_refresh_token: false,
                 },
-                api_urls: login.api_urls.clone(),
+                api_urls: login.lookups.api_urls.clone(),
             },
             return_to: None,
             code: String::new(),

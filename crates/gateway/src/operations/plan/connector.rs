@@ -7,6 +7,7 @@ use evermint_core::command::{
     AmendConnector, AmendRefresh, ApplyPlan, Command, CreateConnector, CreateProvider, Rollout,
     UpdateConnector,
 };
+use evermint_core::connector::Connector;
 use evermint_core::credential::{Credential, Refresh};
 use evermint_core::profile::tenant::Tenancy;
 use evermint_core::provider::Provider;
@@ -17,7 +18,8 @@ use super::grant::contested_secrets;
 use super::grant::{has_refresh_token, is_accepted};
 use super::normalize::{Removals, Unchanged};
 use super::refresh::PlannedRefresh;
-use super::{Planned, Planner, TESTERS_MAX};
+use super::stages::{Merged, Steps};
+use super::{Planner, TESTERS_MAX};
 use crate::error::{self, Error};
 
 const DAY_MS: u64 = 86_400_000;
@@ -66,34 +68,33 @@ impl Planner<'_> {
     }
 
     /// Moves the login of one user to the endpoints of this user's tenant.
-    pub(super) fn select_tenant(&self, planned: &mut Planned) {
+    pub(super) fn select_tenant(&self, mut merged: Merged) -> Merged {
         if let Some(change) = self
             .change
             .connector
             .as_ref()
             .filter(|change| !change.tenant.is_empty())
-            && let Some((profile, new)) = self.profile.zip(planned.refreshes.first_mut())
+            && let Some((profile, new)) = self.profile.zip(merged.refreshes.first_mut())
             && let Some(spec) = profile.refresh_spec(Some(&new.id.key), new.plan.config.strategy)
         {
-            planned.provider.config.extend(change.tenant.clone());
-            let own = profile.plan_with(spec, &new.plan.config, &planned.provider.config);
+            merged.provider.config.extend(change.tenant.clone());
+            let own = profile.plan_with(spec, &new.plan.config, &merged.provider.config);
             (new.plan.config.token_url, new.plan.login) = (own.config.token_url, own.login);
         }
+        merged
     }
 
-    pub(super) fn merge_connector(
+    /// The settings that only a connector has, as they are going to be; `None` for a provider.
+    pub(super) fn merged_connector(
         &self,
-        Planned {
-            provider,
-            refreshes,
-            ..
-        }: &mut Planned,
+        refreshes: &[PlannedRefresh],
         removals: &Removals<'_>,
-    ) {
-        let Some(change) = &self.change.connector else {
-            return;
-        };
-        let connector = provider.connector.get_or_insert_default();
+    ) -> Option<Box<Connector>> {
+        let change = self.change.connector.as_ref()?;
+        let mut connector = self
+            .stored
+            .and_then(|stored| stored.connector.clone())
+            .unwrap_or_default();
 
         let addresses = &mut connector.return_to;
         addresses
@@ -125,21 +126,21 @@ impl Planner<'_> {
             (Some(0), _) => KEEP_ALIVE_MS,
             (given, _) => given.unwrap_or(connector.keep_alive_ms),
         };
+        Some(connector)
     }
 
     pub(super) fn update_connector(
         &self,
         stored: &Provider,
-        planned: &mut Planned,
-    ) -> Result<(), Error> {
-        let Planned {
-            provider,
+        provider: &Provider,
+        mut steps: Steps,
+    ) -> Result<Steps, Error> {
+        let Steps {
             refreshes,
             command,
             changes,
             repeats,
-            ..
-        } = planned;
+        } = &mut steps;
         let (Some(change), Some(connector)) =
             (&self.change.connector, provider.connector.as_deref())
         else {
@@ -169,7 +170,7 @@ impl Planner<'_> {
             }
         }
         if self.intent.unchanged == Unchanged::Skipped && changes.fields.is_empty() {
-            return Ok(());
+            return Ok(steps);
         }
 
         let update = UpdateConnector {
@@ -187,7 +188,7 @@ impl Planner<'_> {
             command
                 .edits
                 .push(Command::UpdateConnector(Box::new(update)));
-            return Ok(());
+            return Ok(steps);
         };
 
         let testers = self.testers(stored)?;
@@ -195,7 +196,8 @@ impl Planner<'_> {
             command
                 .edits
                 .push(Command::UpdateConnector(Box::new(update)));
-            return self.test_in_place(&testers, new, command);
+            self.test_in_place(&testers, new, command)?;
+            return Ok(steps);
         }
 
         let rollout = if change.is_registration {
@@ -225,7 +227,7 @@ impl Planner<'_> {
                     rollout,
                 })));
         }
-        Ok(())
+        Ok(steps)
     }
 
     /// Whether the newest pending amendment has the settings of `update`, and still has a user to test it.

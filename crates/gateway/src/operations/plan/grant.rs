@@ -3,20 +3,21 @@
 //! | the refresh token is | command |
 //! | --- | --- |
 //! | not given, the stored one, or a spent one | [`AmendRefresh`]: the stored token stays |
-//! | another one, or the strategy has none | [`ReplaceGrant`]: it has to mint first |
+//! | another one | [`ReplaceGrant`]: it has to mint first |
+//! | not used by the strategy | [`AmendRefresh`] if working material is replaced at the same issuer, so that the new one stays pending during an outage; otherwise [`ReplaceGrant`] |
 
 use std::collections::BTreeSet;
 
 use evermint_core::command::{
     AmendRefresh, ApplyPlan, Command, ConfigureRefresh, NewRefresh, ReplaceGrant,
 };
-use evermint_core::connector::login::CODE;
 use evermint_core::credential::{Credential, Refresh, RefreshConfig, Verdict};
 use evermint_core::id::{CredentialId, Position, Workspace};
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::profile::login::setting;
 use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
-use evermint_core::spent::{Fingerprint, Holder, REFRESH_TOKEN, SOLE_TOKEN};
+use evermint_core::spent::{Fingerprint, Holder, REFRESH_TOKEN};
 use evermint_core::state::State;
 use evermint_core::version::Feature;
 use evermint_seal::refresh_token::{self, USER_FILE};
@@ -76,9 +77,10 @@ impl Planner<'_> {
 
         let workspace = &provider.workspace;
         let config = &new.plan.config;
-        let Some(token) = new.refresh_token().filter(|token| {
-            has_refresh_token(&new.plan.secrets) && !token.expose().starts_with(CODE.as_bytes())
-        }) else {
+        let material = new
+            .refresh_token()
+            .map(|token| LoginMaterial::parse(&token));
+        let Some(LoginMaterial::RefreshToken(token)) = material else {
             return Ok(None);
         };
 
@@ -139,11 +141,11 @@ impl Planner<'_> {
         }
 
         let withdraws = is_same_request && self.withdraws(credential, new, changes);
-        if old.pending().is_some() && !withdraws {
-            let fate = if is_same_request {
-                "is still pending, and applies if it mints"
-            } else {
-                "is pending, and this change replaces it"
+        if old.pending().is_some() {
+            let fate = match (withdraws, is_same_request) {
+                (true, _) => "was pending, and this request withdraws it",
+                (false, true) => "is still pending, and applies if it mints",
+                (false, false) => "is pending, and this change replaces it",
             };
             changes
                 .warnings
@@ -154,7 +156,8 @@ impl Planner<'_> {
             new.token = Token::Kept;
             return Ok(None);
         }
-        if !is_same_request && self.is_tested(credential, old, new, command) {
+        let is_tested = !is_same_request && self.is_tested(credential, old, new, command);
+        if is_tested {
             command.tested.push(new.id.clone());
         }
 
@@ -166,18 +169,37 @@ impl Planner<'_> {
             && *old.config != *config
             && !is_complete
             && self.state.has(Feature::GrantTrials);
-        if keeps_grant || is_timing {
-            let amend = AmendRefresh {
-                withdraws,
-                ..self.amend(old, new, secrets)?
-            };
-            command
-                .refreshes
-                .push(Command::AmendRefresh(Box::new(amend)));
-        } else {
+        let has_minted = credential.value.is_some();
+        let is_repeated = is_same_request && self.intent.is_patch() && has_minted;
+        let keeps_client =
+            self.is_amendable_without_grant(old, new) && (is_tested || is_repeated || withdraws);
+        if !(keeps_grant || keeps_client || is_timing) {
             self.replace(provider, Some(old), new, command)?;
+            return Ok(None);
         }
+
+        // Supplying the stored material again is a way to retry after the issuer has refused it.
+        let mut amend = self.amend(old, new, secrets)?;
+        amend.withdraws = withdraws;
+        amend.retries |= keeps_client && is_repeated && !withdraws && !is_accepted(old);
+
+        let needs_mint = !has_minted
+            || !is_accepted(old)
+            || old.is_restored()
+            || (amend.retries && old.failures > 0);
+        new.is_unchanged = is_same_request && (withdraws || !needs_mint);
+        command
+            .refreshes
+            .push(Command::AmendRefresh(Box::new(amend)));
         Ok(None)
+    }
+
+    /// Whether a refresh without a refresh token keeps its issuer and its outputs, which an amendment cannot change.
+    fn is_amendable_without_grant(&self, old: &Refresh, new: &PlannedRefresh) -> bool {
+        let config = &new.plan.config;
+        !(config.strategy.has_lasting_grant() || config.strategy.is_pushed() || new.is_moved)
+            && config.outputs == old.config.outputs
+            && self.state.has(Feature::PendingAmendments)
     }
 
     /// Whether a request for the stored material takes a pending amendment back, which then counts as a change.
@@ -449,7 +471,7 @@ pub(crate) fn has_grant(provider: &Provider, credential: &Credential) -> bool {
 /// Whether the material has a refresh token, and not only the access token of its login.
 pub(crate) fn has_refresh_token(secrets: &Secrets) -> bool {
     refresh_token::of(secrets)
-        .is_some_and(|token| !token.expose().starts_with(SOLE_TOKEN.as_bytes()))
+        .is_some_and(|token| !matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)))
 }
 
 /// Why `credential` must not get the token with these fingerprints. Says nothing about other workspaces.

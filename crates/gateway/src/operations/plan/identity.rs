@@ -10,10 +10,11 @@ use evermint_core::provider::Provider;
 use evermint_core::strategy::Strategy;
 use evermint_core::version::Feature;
 
+use super::Planner;
 use super::material::{Sorted, is_material};
 use super::normalize::Omitted;
+use super::refresh::PlannedRefresh;
 use super::refresh::declared_name;
-use super::{Planned, Planner};
 use crate::error::{self, Error};
 
 /// The material that means nothing without an identity.
@@ -266,9 +267,8 @@ impl Planner<'_> {
     }
 
     /// Whether the change decides what an identity is used for. Its author needs no secret to get the tokens.
-    pub(super) fn changes_identity(&self, planned: &Planned) -> bool {
-        planned
-            .refreshes
+    pub(super) fn changes_identity(&self, refreshes: &[PlannedRefresh]) -> bool {
+        refreshes
             .iter()
             .filter(|new| new.plan.config.identity().is_some())
             .any(|new| {

@@ -5,8 +5,9 @@ use evermint_core::identity::Identity;
 use evermint_core::strategy::Strategy;
 use uuid::Uuid;
 
+use super::Planner;
 use super::refresh::PlannedRefresh;
-use super::{Planned, Planner};
+use super::stages::Draft;
 use crate::error::{self, Error};
 use crate::reason::Reason;
 use crate::validate::entry;
@@ -23,7 +24,7 @@ const SELECTORS: [&str; 6] = [
 
 impl Planner<'_> {
     /// Refuses to serve the host's own identity if an unused value looks like an attempt to select a narrower one.
-    pub(super) fn check_host_selection(&self, planned: &Planned) -> Result<(), Error> {
+    pub(super) fn check_host_selection(&self, draft: &Draft) -> Result<(), Error> {
         let Some(profile) = self.profile else {
             return Ok(());
         };
@@ -31,11 +32,11 @@ impl Planner<'_> {
         // A misnamed setting changes no refresh, so the stored ones count too.
         let untouched = self
             .credentials()
-            .filter(|c| planned.refreshes.iter().all(|new| new.id != c.id));
+            .filter(|c| draft.refreshes.iter().all(|new| new.id != c.id));
         let stored = untouched
             .flat_map(|c| &c.refresh)
             .map(|refresh| (&*refresh.config, Vec::from_iter(refresh.material.keys())));
-        let new = planned
+        let new = draft
             .refreshes
             .iter()
             .map(|new| (&new.plan.config, Vec::from_iter(new.plan.secrets.keys())));
@@ -51,7 +52,7 @@ impl Planner<'_> {
             .credentials()
             .flat_map(|c| &c.refresh)
             .any(|refresh| refresh.config.identity() == Some(Identity::Host));
-        let settings = planned.provider.config.iter().filter(|(name, value)| {
+        let settings = draft.provider.config.iter().filter(|(name, value)| {
             let is_accepted = had_host
                 && self
                     .stored
@@ -86,9 +87,9 @@ impl Planner<'_> {
     }
 
     /// Refuses a change between a key and an identity that would leave narrowed sandboxes or clients without a token.
-    pub(super) fn check_narrowings(&self, planned: &Planned) -> Result<(), Error> {
-        for new in &planned.refreshes {
-            let users = self.stranded_users(planned, new).join(", ");
+    pub(super) fn check_narrowings(&self, draft: &Draft) -> Result<(), Error> {
+        for new in &draft.refreshes {
+            let users = self.stranded_users(draft, new).join(", ");
             if !users.is_empty() {
                 let message = format!(
                     "the narrowed tokens of {users} cannot be minted after this change, so nothing was changed; detach the provider there first and narrow it again afterwards, or move them to a new provider"
@@ -99,7 +100,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn stranded_users(&self, planned: &Planned, new: &PlannedRefresh) -> Vec<String> {
+    fn stranded_users(&self, draft: &Draft, new: &PlannedRefresh) -> Vec<String> {
         let config = &new.plan.config;
         let old = self
             .state
@@ -122,7 +123,7 @@ impl Planner<'_> {
                 config,
                 &new.plan.secrets,
                 narrowing.clone(),
-                &planned.provider.name,
+                &draft.provider.name,
             );
             if narrowing.strategy == config.strategy && checked.is_ok() {
                 continue;

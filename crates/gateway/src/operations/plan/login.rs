@@ -5,16 +5,20 @@ use std::collections::BTreeMap;
 use evermint_core::change::NO_LOGIN;
 use evermint_core::connector::LOGIN_SCOPE;
 use evermint_core::connector::login::NO_REFRESH_TOKEN;
+use evermint_core::profile::RefreshSpec;
+use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::profile::login::{ConnectionValue, ValueSource, is_same_origin, setting};
 use evermint_core::profile::refresh::RefreshRequest;
+use evermint_core::provider::Provider;
 use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::strategy::Strategy::OAuth2RefreshToken;
 use evermint_core::version::Feature;
 
+use super::Planner;
 use super::grant::has_refresh_token;
 use super::normalize::LoginStep;
-use super::refresh::declared_name;
-use super::{Planned, Planner};
+use super::refresh::{PlannedRefresh, declared_name};
+use super::stages::{Draft, Merged, Requested};
 use crate::error::{self, Error};
 use crate::operations::login::address::web_address;
 use crate::reason::Reason;
@@ -36,12 +40,18 @@ pub(crate) struct PlannedLogin {
     /// The login page, or the endpoint of the device flow.
     pub(crate) page: String,
     pub(crate) scopes: Vec<String>,
+    pub(crate) lookups: LoginLookups,
+    /// The days after which the issuer ends a login.
+    pub(crate) lifetime_days: Option<u16>,
+}
+
+/// What a login finds out besides its tokens.
+#[derive(Default)]
+pub(crate) struct LoginLookups {
     /// The values of the connection that the login looks for.
     pub(crate) wanted: Vec<ConnectionValue>,
     /// The APIs that it may ask for them. Only built-in profiles and those of the platform can allow endpoints.
     pub(crate) api_urls: Vec<String>,
-    /// The days after which the issuer ends a login.
-    pub(crate) lifetime_days: Option<u16>,
 }
 
 impl Planner<'_> {
@@ -114,101 +124,111 @@ impl Planner<'_> {
     }
 
     /// Finds the values that a login looks for, and adds what the issuer has answered to its code.
-    pub(super) fn add_login_values(
-        &self,
-        Planned {
+    pub(super) fn add_login_values(&self, merged: Merged) -> Result<Requested, Error> {
+        let Merged {
+            mut provider,
+            mut refreshes,
+        } = merged;
+        let Some((found, new)) = self.found.zip(refreshes.first_mut()) else {
+            return Ok(Requested {
+                provider,
+                refreshes,
+                lookups: LoginLookups::default(),
+            });
+        };
+        let lookups = self.lookups(found, &provider, new);
+
+        let known = self.state.credentials.get(&new.id);
+        let needs_refresh_token =
+            known.is_some_and(|c| c.has_accepted_grant()) && has_refresh_token(&new.stored);
+        let plan = &mut new.plan;
+        if let Some(deferred) = &self.change.deferred {
+            deferred.add_to(&mut plan.config, &mut plan.secrets, needs_refresh_token);
+        }
+
+        if let Some(finished) = &self.change.exchanged {
+            if finished.lacks_refresh_token && needs_refresh_token {
+                return Err(login_failed(NO_REFRESH_TOKEN));
+            }
+            if finished.lacks_refresh_token && !self.state.has(Feature::LastingTokens) {
+                return Err(login_failed(
+                    "the issuer returned no refresh token; request one, usually with --scope offline_access, or upgrade all replicas",
+                ));
+            }
+
+            for wanted in &lookups.wanted {
+                let values = finished
+                    .connection
+                    .get(&wanted.setting)
+                    .map_or(&[][..], Vec::as_slice);
+                let value = found
+                    .profile()
+                    .connection_setting(wanted, values, &provider.config)
+                    .map_err(|why| login_failed(&why))?;
+                self.set(
+                    &mut provider,
+                    BTreeMap::from_iter(value.map(|value| (wanted.setting.clone(), value))),
+                );
+            }
+            plan.config
+                .material_ends
+                .extend(finished.ends_at.map(|end| (REFRESH_TOKEN.to_owned(), end)));
+            plan.secrets.extend(finished.material.clone());
+        }
+        Ok(Requested {
             provider,
             refreshes,
-            login,
-            ..
-        }: &mut Planned,
-    ) -> Result<(), Error> {
-        let Some((found, new)) = self.found.zip(refreshes.first_mut()) else {
-            return Ok(());
-        };
-        let (profile, plan) = (found.profile(), &mut new.plan);
+            lookups,
+        })
+    }
+
+    /// A login does not look for the values that the operator has given.
+    fn lookups(
+        &self,
+        found: &CatalogEntry,
+        provider: &Provider,
+        new: &PlannedRefresh,
+    ) -> LoginLookups {
         let given = if provider.is_plain() {
             &self.change.config
         } else {
             &provider.config
         };
-        login.wanted.clone_from(&plan.login.rules.connection);
-        login.wanted.retain(|wanted| {
+        let mut wanted = new.plan.login.rules.connection.clone();
+        wanted.retain(|wanted| {
             !given
                 .keys()
                 .any(|name| self.is_same_setting(name, &wanted.setting))
         });
-        for wanted in &login.wanted {
+
+        let mut api_urls = Vec::new();
+        for wanted in &wanted {
             if found.is_platform_wide()
                 && let ValueSource::Api(url) = &wanted.source
-                && !profile.can_select_api_host(&wanted.setting)
+                && !found.profile().can_select_api_host(&wanted.setting)
             {
-                login.api_urls.push(url.clone());
+                api_urls.push(url.clone());
             }
         }
-
-        let known = self.state.credentials.get(&new.id);
-        let needs_refresh_token =
-            known.is_some_and(|c| c.has_working_grant()) && has_refresh_token(&new.stored);
-        if let Some(deferred) = &self.change.deferred {
-            deferred.add_to(&mut plan.config, &mut plan.secrets, needs_refresh_token);
-        }
-
-        let Some(finished) = &self.change.exchanged else {
-            return Ok(());
-        };
-        let refuse = |why: &str| {
-            error::new(
-                Reason::LoginFailed,
-                format!("the login did not succeed, so nothing was changed: {why}"),
-            )
-        };
-        if finished.lacks_refresh_token && needs_refresh_token {
-            return Err(refuse(NO_REFRESH_TOKEN));
-        }
-        if finished.lacks_refresh_token && !self.state.has(Feature::LastingTokens) {
-            return Err(refuse(
-                "the issuer returned no refresh token; request one, usually with --scope offline_access, or upgrade all replicas",
-            ));
-        }
-
-        for wanted in &login.wanted {
-            let values = finished
-                .connection
-                .get(&wanted.setting)
-                .map_or(&[][..], Vec::as_slice);
-            let value = profile
-                .connection_setting(wanted, values, &provider.config)
-                .map_err(|why| refuse(&why))?;
-            self.set(
-                provider,
-                BTreeMap::from_iter(value.map(|value| (wanted.setting.clone(), value))),
-            );
-        }
-        plan.config
-            .material_ends
-            .extend(finished.ends_at.map(|end| (REFRESH_TOKEN.to_owned(), end)));
-        plan.secrets.extend(finished.material.clone());
-        Ok(())
+        LoginLookups { wanted, api_urls }
     }
 
     /// Refuses a change after which the code from one issuer's page would go to the token endpoint of another
-    /// ([RFC 9700 §4.4](https://www.rfc-editor.org/rfc/rfc9700#section-4.4)). A provider that moves forgets its old issuer.
-    pub(super) fn check_issuer(
-        &self,
-        Planned {
+    /// ([RFC 9700 §4.4](https://www.rfc-editor.org/rfc/rfc9700#section-4.4)). If the provider moves, it returns the
+    /// settings that describe the old issuer.
+    pub(super) fn check_issuer(&self, requested: &Requested) -> Result<Vec<&'static str>, Error> {
+        let Requested {
             provider,
             refreshes,
             ..
-        }: &mut Planned,
-    ) -> Result<(), Error> {
+        } = requested;
         let logins = self
             .credentials()
             .filter_map(|c| Some((c, c.refresh.as_ref()?)));
         let mut logins =
             logins.filter(|(_, refresh)| refresh.config.strategy == OAuth2RefreshToken);
         let Some((stored, (credential, old))) = self.stored.zip(logins.next()) else {
-            return Ok(());
+            return Ok(Vec::new());
         };
 
         let change = self.change;
@@ -236,19 +256,21 @@ impl Planner<'_> {
         };
 
         let has_moved = !is_old(url);
+        let mut stale = Vec::new();
         if has_moved && new.is_some() {
-            let stale = PAGES
-                .iter()
-                .chain(&OF_ISSUER)
-                .filter(|name| !change.config.contains_key(**name));
-            stale.for_each(|name| drop(provider.config.remove(*name)));
+            stale.extend(
+                PAGES
+                    .into_iter()
+                    .chain(OF_ISSUER)
+                    .filter(|name| !change.config.contains_key(*name)),
+            );
         }
 
         // A file names both in each run, so that says nothing.
         let names_both =
             self.intent.login.is_some() && change.refreshes.iter().any(|r| !r.token_url.is_empty());
         if names_both || (change.skip_check && stored.is_connector()) {
-            return Ok(());
+            return Ok(stale);
         }
 
         for name in PAGES {
@@ -268,20 +290,22 @@ impl Planner<'_> {
                 return Err(error::invalid_field(&entry("config", name), &problem));
             }
         }
-        Ok(())
+        Ok(stale)
     }
 
     /// Finds the page and the scopes, if the change is a login or that of a connector.
     pub(super) fn prepare_login(
         &self,
-        Planned {
-            provider,
-            refreshes,
-            login,
-            changes,
-            ..
-        }: &mut Planned,
-    ) -> Result<(), Error> {
+        provider: Provider,
+        mut refreshes: Vec<PlannedRefresh>,
+        lookups: LoginLookups,
+    ) -> Result<Draft, Error> {
+        let mut login = PlannedLogin {
+            lookups,
+            ..PlannedLogin::default()
+        };
+        let mut warnings = Vec::new();
+
         let new = refreshes
             .first_mut()
             .filter(|new| new.plan.config.strategy == OAuth2RefreshToken);
@@ -289,51 +313,73 @@ impl Planner<'_> {
             self.profile?
                 .refresh_spec(Some(&new.id.key), OAuth2RefreshToken)
         });
-        let Some((new, spec)) = new.zip(spec) else {
-            return Ok(());
-        };
-        if provider.is_plain() && self.intent.login.is_none() {
-            let warning = || {
-                format!(
+        let has_login = !provider.is_plain() || self.intent.login.is_some();
+        match new.zip(spec) {
+            Some((new, spec)) if has_login => {
+                login.page = self.login_page(&provider, new)?;
+                login.scopes = login_scopes(&provider, new, spec)?;
+                login.lifetime_days = spec.login_lifetime_days;
+
+                let material = &mut new.plan.config.material;
+                material.remove(LOGIN_SCOPE);
+                if !login.scopes.is_empty() && spec.material.iter().any(|m| m.name == LOGIN_SCOPE) {
+                    material.insert(LOGIN_SCOPE.to_owned(), login.scopes.join(" "));
+                }
+            }
+            Some((new, _)) if new.lacks_login() => {
+                warnings.push(format!(
                     "{NO_LOGIN}: run `evermint provider login {}`",
                     provider.name
-                )
-            };
-            changes.warnings.extend(new.lacks_login().then(warning));
-            return Ok(());
+                ));
+            }
+            Some(_) | None => {}
         }
+        Ok(Draft {
+            provider,
+            refreshes,
+            login,
+            warnings,
+        })
+    }
 
+    fn login_page(&self, provider: &Provider, new: &PlannedRefresh) -> Result<String, Error> {
         let own = &new.plan.login;
         let own = [
             &own.authorization_endpoint,
             &own.device_authorization_endpoint,
         ];
-        login
-            .page
-            .clone_from(self.page(|name| provider.config.get(name), own)?);
+        let page = self.page(|name| provider.config.get(name), own)?;
+
         if provider.is_connector() {
-            web_address(&login.page).map_err(|problem| {
+            web_address(page).map_err(|problem| {
                 error::invalid_field(&entry("config", setting::PAGE), problem)
             })?;
         }
-
-        login.lifetime_days = spec.login_lifetime_days;
-        login.scopes = match provider.config.get(setting::SCOPES) {
-            Some(own) => own.split_whitespace().map(str::to_owned).collect(),
-            None => new.plan.login.scopes.clone(),
-        };
-        if login.scopes.is_empty() && spec.scopes_required {
-            return Err(error::invalid_field(
-                "scopes",
-                "are missing; this issuer requires at least one: add --scope SCOPE",
-            ));
-        }
-
-        let material = &mut new.plan.config.material;
-        material.remove(LOGIN_SCOPE);
-        if !login.scopes.is_empty() && spec.material.iter().any(|m| m.name == LOGIN_SCOPE) {
-            material.insert(LOGIN_SCOPE.to_owned(), login.scopes.join(" "));
-        }
-        Ok(())
+        Ok(page.clone())
     }
+}
+
+fn login_scopes(
+    provider: &Provider,
+    new: &PlannedRefresh,
+    spec: &RefreshSpec,
+) -> Result<Vec<String>, Error> {
+    let scopes = match provider.config.get(setting::SCOPES) {
+        Some(own) => own.split_whitespace().map(str::to_owned).collect(),
+        None => new.plan.login.scopes.clone(),
+    };
+    if scopes.is_empty() && spec.scopes_required {
+        return Err(error::invalid_field(
+            "scopes",
+            "are missing; this issuer requires at least one: add --scope SCOPE",
+        ));
+    }
+    Ok(scopes)
+}
+
+fn login_failed(why: &str) -> Error {
+    error::new(
+        Reason::LoginFailed,
+        format!("the login did not succeed, so nothing was changed: {why}"),
+    )
 }

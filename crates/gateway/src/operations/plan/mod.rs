@@ -18,6 +18,7 @@ mod material;
 mod normalize;
 pub(crate) mod refresh;
 mod settings;
+mod stages;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -34,6 +35,7 @@ use evermint_core::destinations::listed;
 use evermint_core::id::Position;
 use evermint_core::labels::LABELS_MAX;
 use evermint_core::profile::Profile;
+use evermint_core::profile::binding::Binding;
 use evermint_core::profile::catalog::CatalogEntry;
 use evermint_core::provider::Provider;
 use evermint_core::state::State;
@@ -45,6 +47,8 @@ use self::login::PlannedLogin;
 use self::normalize::{Intent, LoginStep, Removals, Target, Unchanged};
 use self::refresh::PlannedRefresh;
 use self::refresh::StoredClient;
+use self::stages::{Draft, Merged, Requested, Steps};
+use self::values::StaticValues;
 use super::objects::missing;
 use super::secrets::Sealer;
 use crate::auth::roles::Role;
@@ -94,6 +98,11 @@ impl Planned {
         self.refreshes
             .first()
             .ok_or_else(|| error::internal("a login has a refresh"))
+    }
+
+    /// Whether the change has supplied only material that was stored already.
+    pub(crate) fn is_material_unchanged(&self) -> bool {
+        !self.refreshes.is_empty() && self.refreshes.iter().all(|refresh| refresh.is_unchanged)
     }
 
     /// Whether the change had a refresh token that its credential knew, so that the grant stays.
@@ -223,78 +232,149 @@ fn find<'s>(
 }
 
 impl<'a> Planner<'a> {
-    fn plan(&self, mut provider: Provider) -> Result<Planned, Error> {
-        // The operator's own input comes first, so that all of its problems are reported together.
+    fn plan(&self, provider: Provider) -> Result<Planned, Error> {
         let removals = self.removals();
+        let (merged, values) = self.merge(provider, &removals)?;
+        let added_destinations = self.added_destinations(&merged.provider)?;
+
+        let requested = self.add_login_values(self.select_tenant(merged))?;
+        let role = self.role(&requested);
+        let draft = self.draft(requested)?;
+
+        // Before the user has logged in, there is nothing to store.
+        let is_preview = self.intent.login == Some(LoginStep::Begin);
+        let changes = if is_preview {
+            Changes::default()
+        } else {
+            self.review(&draft, &added_destinations)?
+        };
+        let Draft {
+            provider,
+            refreshes,
+            login,
+            ..
+        } = draft;
+        let steps = match self.stored {
+            _ if is_preview => Steps::new(refreshes, changes),
+            None => self.create(&provider, Steps::new(refreshes, changes), values)?,
+            Some(stored) if stored.is_connector() => {
+                self.update_connector(stored, &provider, Steps::new(refreshes, changes))?
+            }
+            Some(stored) => self.update(
+                stored,
+                &provider,
+                Steps::new(refreshes, changes),
+                values,
+                &removals,
+            )?,
+        };
+
+        // A command that rests on the stored object is refused if that has changed meanwhile.
+        let is_independent = !is_preview && self.is_independent(&provider, &steps);
+        let command = ApplyPlan {
+            provider: self.stored.map(|stored| stored.id),
+            version: match self.stored {
+                Some(stored) if !is_independent => Some(stored.version),
+                Some(_) | None => self.change.expected_version,
+            },
+            ..steps.command
+        };
+        Ok(Planned {
+            provider,
+            is_new: self.stored.is_none(),
+            is_independent,
+            role,
+            adds_destination: !added_destinations.is_empty(),
+            refreshes: steps.refreshes,
+            login,
+            command,
+            changes: steps.changes,
+            repeats: steps.repeats,
+            is_pending: false,
+        })
+    }
+
+    /// Checks the operator's input, and merges it with the stored object. Static values are returned apart, because only
+    /// the command needs them.
+    fn merge(
+        &self,
+        mut provider: Provider,
+        removals: &Removals<'_>,
+    ) -> Result<(Merged, StaticValues), Error> {
+        // All problems of these fields are reported together.
         let mut fields = RequestValidator::default();
         let sorted = self.sort(&mut fields, StoredClient::Kept)?;
         let values = self.static_values(&mut fields, &provider, sorted.served);
-        self.merge_settings(&mut fields, &mut provider, sorted.settings, &removals);
-        self.merge_labels(&mut fields, &mut provider, &removals);
+        self.merge_settings(&mut fields, &mut provider, sorted.settings, removals);
+        self.merge_labels(&mut fields, &mut provider, removals);
         fields.finish(|| Some(()))?;
-        let added = self.added_destinations(&provider)?;
 
-        let mut planned = Planned {
-            refreshes: self.refreshes(&provider, sorted.refresh)?,
-            provider,
-            is_new: self.stored.is_none(),
-            is_independent: false,
-            role: Role::Maintainer,
-            adds_destination: !added.is_empty(),
-            login: PlannedLogin::default(),
-            command: ApplyPlan::default(),
-            changes: Changes::default(),
-            repeats: None,
-            is_pending: false,
-        };
+        let refreshes = self.refreshes(&provider, sorted.refresh)?;
+        provider.connector = self.merged_connector(&refreshes, removals);
+        Ok((
+            Merged {
+                provider,
+                refreshes,
+            },
+            values,
+        ))
+    }
 
-        self.merge_connector(&mut planned, &removals);
-        self.select_tenant(&mut planned);
-        self.add_login_values(&mut planned)?;
-        planned.role = self.role(&planned);
-        self.check_issuer(&mut planned)?;
-        self.prepare_login(&mut planned)?;
-        if self.intent.login == Some(LoginStep::Begin) {
-            return Ok(planned);
-        }
+    /// Removes the settings of an issuer that the provider leaves, and completes the login.
+    fn draft(&self, requested: Requested) -> Result<Draft, Error> {
+        let stale = self.check_issuer(&requested)?;
+        let Requested {
+            mut provider,
+            refreshes,
+            lookups,
+        } = requested;
+        provider
+            .config
+            .retain(|name, _| !stale.contains(&name.as_str()));
+        self.prepare_login(provider, refreshes, lookups)
+    }
 
-        self.check_unknown_settings(&mut planned)?;
-        self.check_host_selection(&planned)?;
-        self.check_narrowings(&planned)?;
-        self.describe(&mut planned);
-        if planned.adds_destination && !self.change.delete_config.is_empty() {
-            planned.changes.warnings.push(format!(
+    /// Makes the checks that need the complete object. Returns the warnings, and for a declaration the changed settings
+    /// and labels.
+    fn review(&self, draft: &Draft, added_destinations: &[Binding]) -> Result<Changes, Error> {
+        let unknown_settings = self.check_unknown_settings(&draft.provider)?;
+        self.check_host_selection(draft)?;
+        self.check_narrowings(draft)?;
+
+        let mut warnings = [
+            draft.warnings.clone(),
+            unknown_settings,
+            self.warnings(&draft.provider),
+        ]
+        .concat();
+        if !added_destinations.is_empty() && !self.change.delete_config.is_empty() {
+            warnings.push(format!(
                 "the credentials can now be sent to {}",
-                listed(&added)
+                listed(added_destinations)
             ));
         }
 
-        match self.stored {
-            None => self.create(&mut planned, values)?,
-            Some(stored) if stored.is_connector() => self.update_connector(stored, &mut planned)?,
-            Some(stored) => self.update(stored, &mut planned, values, &removals)?,
-        }
-
-        // A command that rests on the stored object is refused if that has changed meanwhile.
-        planned.is_independent = self.is_independent(&planned);
-        planned.command.version = match self.stored {
-            Some(stored) if !planned.is_independent => Some(stored.version),
-            Some(_) | None => self.change.expected_version,
+        let mut changes = Changes {
+            fields: Vec::new(),
+            warnings,
         };
-        planned.command.provider = self.stored.map(|stored| stored.id);
-        Ok(planned)
+        if let Some(stored) = self.stored
+            && self.intent.unchanged == Unchanged::Skipped
+        {
+            let new = &draft.provider;
+            changes.compare("name", &stored.name, &new.name);
+            changes.compare("labels", &stored.labels, &new.labels);
+            changes.compare("", &stored.connector, &new.connector);
+            changes.compare("config", &stored.config, &new.config);
+        }
+        Ok(changes)
     }
 
     /// Whether the command says all that the request does, and rests on no stored refresh or token.
-    fn is_independent(
-        &self,
-        Planned {
-            provider,
-            refreshes,
-            command,
-            ..
-        }: &Planned,
-    ) -> bool {
+    fn is_independent(&self, provider: &Provider, steps: &Steps) -> bool {
+        let Steps {
+            refreshes, command, ..
+        } = steps;
         let change = self.change;
         let Some(old) = self.stored else {
             return self.intent.target == Target::New
@@ -355,8 +435,8 @@ impl<'a> Planner<'a> {
     }
 
     /// Settings and addresses decide where live tokens and users are sent, and names and labels who reads the tokens.
-    fn role(&self, planned: &Planned) -> Role {
-        let new = &planned.provider;
+    fn role(&self, requested: &Requested) -> Role {
+        let new = &requested.provider;
 
         let redirects = self.stored.map_or(!new.labels.is_empty(), |old| {
             (&old.name, &old.config, &old.labels) != (&new.name, &new.config, &new.labels)
@@ -369,103 +449,74 @@ impl<'a> Planner<'a> {
 
         // The mint of a hosted login stores the settings that it finds.
         let finds_settings =
-            self.change.is_hosted && !planned.is_new && !planned.login.wanted.is_empty();
-        if redirects || self.changes_identity(planned) || finds_settings {
+            self.change.is_hosted && self.stored.is_some() && !requested.lookups.wanted.is_empty();
+        if redirects || self.changes_identity(&requested.refreshes) || finds_settings {
             Role::Editor
         } else {
             Role::Maintainer
         }
     }
 
-    /// Adds the warnings, and for a declaration the changed settings and labels.
-    fn describe(
-        &self,
-        Planned {
-            provider, changes, ..
-        }: &mut Planned,
-    ) {
-        if self.profile.is_none() && self.change.kind.is_some() {
-            changes.warnings.push(format!(
+    fn warnings(&self, provider: &Provider) -> Vec<String> {
+        match (self.profile, self.stored) {
+            (None, _) if self.change.kind.is_some() => vec![format!(
                 "no profile describes the type {}, so agents know no API for its credentials; \
                  `evermint provider profile list` shows the types",
                 provider.kind
-            ));
+            )],
+            (Some(profile), Some(stored)) if stored.config != provider.config => {
+                broken_routes(self.state, (profile, stored), (profile, provider))
+            }
+            _ => Vec::new(),
         }
-
-        let Some(stored) = self.stored else { return };
-        if let Some(profile) = self.profile
-            && stored.config != provider.config
-        {
-            changes.warnings.extend(broken_routes(
-                self.state,
-                (profile, stored),
-                (profile, provider),
-            ));
-        }
-
-        if self.intent.unchanged == Unchanged::Written {
-            return;
-        }
-        changes.compare("name", &stored.name, &provider.name);
-        changes.compare("labels", &stored.labels, &provider.labels);
-        changes.compare("", &stored.connector, &provider.connector);
-        changes.compare("config", &stored.config, &provider.config);
     }
 
-    fn create(&self, planned: &mut Planned, values: values::StaticValues) -> Result<(), Error> {
-        let Provider {
-            id,
-            workspace,
-            name,
-            kind,
-            config,
-            ..
-        } = planned.provider.clone();
-
+    fn create(
+        &self,
+        provider: &Provider,
+        mut steps: Steps,
+        values: StaticValues,
+    ) -> Result<Steps, Error> {
         let mut refreshes = BTreeMap::new();
-        for refresh in &planned.refreshes {
-            self.claim_token(&planned.provider, refresh, &mut planned.command)?;
+        for refresh in &steps.refreshes {
+            self.claim_token(provider, refresh, &mut steps.command)?;
             refreshes.insert(refresh.id.key.clone(), self.new_refresh(refresh)?);
         }
 
-        let credentials = self.changed_values(planned, values)?;
         let create = CreateProvider {
-            id,
-            workspace,
-            name,
-            kind,
-            config,
-            credentials,
+            id: provider.id,
+            workspace: provider.workspace.clone(),
+            name: provider.name.clone(),
+            kind: provider.kind.clone(),
+            config: provider.config.clone(),
+            credentials: self.changed_values(provider, &mut steps.changes, values)?,
             refreshes,
         };
-        planned
+        let labels = difference(&BTreeMap::new(), &provider.labels);
+        steps
             .command
             .edits
-            .push(connector::creation(&planned.provider, create));
-        planned.command.edits.extend(labelling(
-            &planned.provider,
-            difference(&BTreeMap::new(), &planned.provider.labels),
-        ));
-        Ok(())
+            .push(connector::creation(provider, create));
+        steps.command.edits.extend(labelling(provider, labels));
+        Ok(steps)
     }
 
     fn update(
         &self,
         stored: &Provider,
-        planned: &mut Planned,
-        values: values::StaticValues,
+        provider: &Provider,
+        steps: Steps,
+        values: StaticValues,
         removals: &Removals<'_>,
-    ) -> Result<(), Error> {
-        self.update_values(stored, planned, values, removals)?;
+    ) -> Result<Steps, Error> {
+        let mut steps = self.update_values(stored, provider, steps, values, removals)?;
 
-        let Planned {
-            provider,
+        let Steps {
             refreshes,
             command,
             changes,
             repeats,
-            ..
-        } = planned;
+        } = &mut steps;
         let mut labels = difference(&stored.labels, &provider.labels);
         if self.restates_settings() && refreshes.is_empty() {
             labels.extend(self.change.labels.clone());
@@ -490,7 +541,7 @@ impl<'a> Planner<'a> {
                 .edits
                 .push(Command::RenameProvider(RenameProvider { id, name }));
         }
-        Ok(())
+        Ok(steps)
     }
 }
 

@@ -37,6 +37,8 @@ pub(crate) struct PlannedRefresh {
     /// Whether it sends its secrets to other places than the stored refresh does.
     pub(super) is_moved: bool,
     pub(crate) token: Token,
+    /// Whether it has the stored material, so that its caller has no mint to wait for.
+    pub(super) is_unchanged: bool,
 }
 
 /// The request that would configure the refresh of a credential, keeping all of its secrets except for the refresh token.
@@ -430,6 +432,7 @@ impl Planner<'_> {
             kept,
             is_moved,
             token: Token::New,
+            is_unchanged: false,
         })
     }
 

@@ -5,22 +5,24 @@ use evermint_core::destinations::ALLOW_VENDOR_HOSTS;
 use evermint_core::profile::Format;
 use evermint_core::profile::login::setting;
 use evermint_core::profile::refresh::RefreshRequest;
+use evermint_core::provider::Provider;
 use evermint_core::upstream::UpstreamUrl;
 use evermint_core::version::Feature;
 
-use super::{Planned, Planner};
+use super::Planner;
 use crate::error::{self, Error};
 use crate::validate::entry;
 
 impl Planner<'_> {
-    /// Refuses a new address that no call would use, and warns of other new settings that the profile does not know:
-    /// programs can read those from their route.
-    pub(super) fn check_unknown_settings(&self, planned: &mut Planned) -> Result<(), Error> {
+    /// Refuses a new address that no call would use, and returns warnings of other new settings that the profile does not
+    /// know: programs can read those from their route.
+    pub(super) fn check_unknown_settings(&self, provider: &Provider) -> Result<Vec<String>, Error> {
         let Some(profile) = self.profile else {
-            return Ok(());
+            return Ok(Vec::new());
         };
-        self.check_base_urls(planned)?;
+        self.check_base_urls(provider)?;
 
+        let mut warnings = Vec::new();
         let addresses = Vec::from_iter(profile.inference.iter().flat_map(|api| &api.base_url_from));
         for (name, value) in &self.change.config {
             let is_known = profile.config.iter().any(|key| key.is_called(name))
@@ -28,7 +30,7 @@ impl Planner<'_> {
                 || setting::ALL.contains(&name.as_str())
                 || name == ALLOW_VENDOR_HOSTS;
             if is_known
-                || !planned.provider.config.contains_key(name)
+                || !provider.config.contains_key(name)
                 || self
                     .stored
                     .is_some_and(|old| old.config.get(name) == Some(value))
@@ -40,11 +42,7 @@ impl Planner<'_> {
             let is_address = ["base_url", "endpoint", "endpoint_url", "api_base"]
                 .iter()
                 .any(|end| name.to_ascii_lowercase().ends_with(end));
-            let is_used = |own: &&String| {
-                profile
-                    .config_value(&planned.provider.config, own)
-                    .is_some()
-            };
+            let is_used = |own: &&String| profile.config_value(&provider.config, own).is_some();
             if is_address
                 && !addresses.iter().any(is_used)
                 && let Some(own) = addresses.first()
@@ -59,17 +57,14 @@ impl Planner<'_> {
             if profile.id.as_str() == "generic-oauth2" {
                 continue;
             }
-            planned
-                .changes
-                .warnings
-                .push(format!("{name} {problem}, so Evermint does not use it"));
+            warnings.push(format!("{name} {problem}, so Evermint does not use it"));
         }
-        Ok(())
+        Ok(warnings)
     }
 
     /// Checks new base URLs with a query or plain HTTP, which depend on the replica's settings and on the feature level.
-    fn check_base_urls(&self, planned: &Planned) -> Result<(), Error> {
-        for (name, value) in &planned.provider.config {
+    fn check_base_urls(&self, provider: &Provider) -> Result<(), Error> {
+        for (name, value) in &provider.config {
             let is_new = self
                 .stored
                 .is_none_or(|old| old.config.get(name) != Some(value));

@@ -8,13 +8,14 @@ use evermint_core::provider::Provider;
 use evermint_core::secret::Secret;
 use evermint_seal::Context;
 
+use super::Planner;
 use super::change::{PlainValue, SecretSource};
-use super::diff::difference;
+use super::diff::{Changes, difference};
 use super::grant::has_grant;
 use super::long_lived::{LongLived, public_text};
 use super::normalize::{Removals, Unchanged};
 use super::refresh::NOT_STORED;
-use super::{Planned, Planner};
+use super::stages::Steps;
 use crate::error::{self, Error};
 use crate::validate::{RequestValidator, entry};
 
@@ -122,14 +123,15 @@ impl Planner<'_> {
     /// Seals the static values, except for those that a declaration leaves as they are.
     pub(super) fn changed_values(
         &self,
-        planned: &mut Planned,
+        provider: &Provider,
+        changes: &mut Changes,
         values: StaticValues,
     ) -> Result<BTreeMap<CredentialKey, StaticValue>, Error> {
         let mut changed = BTreeMap::new();
         for (key, PlainValue { secret, expires_at }) in values {
             let field = format!("credentials.{key}");
             let id = CredentialId {
-                provider: planned.provider.id,
+                provider: provider.id,
                 key,
             };
             let known = match self.intent.unchanged {
@@ -150,13 +152,11 @@ impl Planner<'_> {
             };
 
             if old.as_ref().map(Secret::expose) != Some(secret.expose()) {
-                planned.changes.secret(&field, old.is_some(), true);
+                changes.secret(&field, old.is_some(), true);
             } else if old_end == expires_at {
                 continue;
             }
-            planned
-                .changes
-                .compare(&format!("{field}.expires_at_ms"), &old_end, &expires_at);
+            changes.compare(&format!("{field}.expires_at_ms"), &old_end, &expires_at);
             let sealed = self.sealer.seal(&Context::value(&id, &id.key), &secret)?;
             changed.insert(id.key, StaticValue { sealed, expires_at });
         }
@@ -164,14 +164,9 @@ impl Planner<'_> {
     }
 
     /// Warns if new static values change what the provider's routes send.
-    fn warn_about_routes(&self, stored: &Provider, planned: &mut Planned, values: &StaticValues) {
-        let warnings = &mut planned.changes.warnings;
-        for route in self
-            .state
-            .routes
-            .values()
-            .filter(|route| route.provider == stored.id)
-        {
+    fn route_warnings(&self, stored: &Provider, values: &StaticValues) -> Vec<String> {
+        let mut warnings = Vec::new();
+        for route in self.state.routes_of(stored) {
             let name = &route.name;
             if route.credential.is_none()
                 && let Some((new, old)) = values.keys().next().zip(stored.credentials.first())
@@ -199,17 +194,22 @@ impl Planner<'_> {
                 }
             }
         }
+        warnings
     }
 
     /// Adds the commands that change the settings and the static values of a stored provider.
     pub(super) fn update_values(
         &self,
         stored: &Provider,
-        planned: &mut Planned,
+        provider: &Provider,
+        mut steps: Steps,
         values: StaticValues,
         removals: &Removals<'_>,
-    ) -> Result<(), Error> {
-        self.warn_about_routes(stored, planned, &values);
+    ) -> Result<Steps, Error> {
+        steps
+            .changes
+            .warnings
+            .extend(self.route_warnings(stored, &values));
 
         let deleted = self.change.delete_credentials.iter();
         let mut credentials: BTreeMap<_, _> = deleted
@@ -217,7 +217,7 @@ impl Planner<'_> {
             .collect();
 
         for credential in &removals.credentials {
-            if planned
+            if steps
                 .refreshes
                 .iter()
                 .any(|refresh| refresh.id == credential.id)
@@ -240,47 +240,43 @@ impl Planner<'_> {
             }
 
             if credential.refresh.is_some() {
-                planned
-                    .changes
-                    .add(format!("refresh.{key}"), "(minted)", "");
+                steps.changes.add(format!("refresh.{key}"), "(minted)", "");
                 let credential = credential.id.clone();
-                planned
+                steps
                     .command
                     .edits
                     .push(Command::DeleteRefresh(DeleteRefresh { credential }));
             }
             if !is_declared {
-                planned
+                steps
                     .changes
                     .secret(&format!("credentials.{key}"), true, false);
                 credentials.insert(key.clone(), None);
             }
         }
         for key in credentials.keys() {
-            planned
+            steps
                 .changes
                 .warnings
                 .extend(self.check_removal(stored, key)?);
         }
 
         credentials.extend(
-            self.changed_values(planned, values)?
+            self.changed_values(provider, &mut steps.changes, values)?
                 .into_iter()
                 .map(|(key, value)| (key, Some(value))),
         );
 
-        let mut config = difference(&stored.config, &planned.provider.config);
-        if self.restates_settings() && planned.refreshes.is_empty() {
+        let mut config = difference(&stored.config, &provider.config);
+        if self.restates_settings() && steps.refreshes.is_empty() {
             let named = self.change.config.keys().chain(&self.change.delete_config);
-            config.extend(
-                named.map(|name| (name.clone(), planned.provider.config.get(name).cloned())),
-            );
+            config.extend(named.map(|name| (name.clone(), provider.config.get(name).cloned())));
         }
 
         let expires_at = self.change.expires_at.clone();
         let is_empty = config.is_empty() && credentials.is_empty() && expires_at.is_empty();
         // Each update makes a version.
-        if !is_empty || (self.intent.is_patch() && planned.refreshes.is_empty()) {
+        if !is_empty || (self.intent.is_patch() && steps.refreshes.is_empty()) {
             let update = UpdateProvider {
                 id: stored.id,
                 expected_version: None,
@@ -288,8 +284,8 @@ impl Planner<'_> {
                 credentials,
                 expires_at,
             };
-            planned.command.edits.push(Command::UpdateProvider(update));
+            steps.command.edits.push(Command::UpdateProvider(update));
         }
-        Ok(())
+        Ok(steps)
     }
 }

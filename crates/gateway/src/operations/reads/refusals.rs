@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use evermint_core::credential::{Credential, Early, EarlyMintRefusal};
 use evermint_core::doubt::deferred_retry;
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::refused_token::CONFIRM_AFTER;
-use evermint_core::spent::{REFRESH_TOKEN, SOLE_TOKEN};
+use evermint_core::spent::REFRESH_TOKEN;
 use evermint_core::version::Feature;
 use tokio::time::Instant;
 
@@ -29,9 +30,9 @@ impl Operations {
     ) -> Result<Result<(), EarlyMintRefusal>, Error> {
         let is_irreplaceable = self.state().has(Feature::ConnectionDetails) && {
             let material = self.sealer().open_material(credential)?;
-            material
-                .get(REFRESH_TOKEN)
-                .is_some_and(|token| token.expose().starts_with(SOLE_TOKEN.as_bytes()))
+            material.get(REFRESH_TOKEN).is_some_and(|token| {
+                matches!(LoginMaterial::parse(token), LoginMaterial::AccessToken(_))
+            })
         };
         let early = if is_irreplaceable {
             Early::Irreplaceable

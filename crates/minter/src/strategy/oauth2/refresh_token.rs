@@ -6,7 +6,9 @@ use std::time::SystemTime;
 
 use async_trait::async_trait;
 use evermint_core::connector::LOGIN_SCOPE;
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::mint::{Failure, FailureClass, Minted};
+use evermint_core::profile::known_issuer::KnownIssuer;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
 
@@ -15,7 +17,7 @@ use crate::login::account;
 use crate::login::code;
 use crate::material::{FieldError, MaterialField, StrategySchema};
 use crate::oauth::exchange::{ExchangeRequest, ask, exchange, tokens_of};
-use crate::oauth::sole_token::SoleToken;
+use crate::oauth::sole_token;
 use crate::oauth::{client, entra};
 use crate::strategy::interface::CredentialRefresher;
 
@@ -65,9 +67,16 @@ impl CredentialRefresher for OAuth2RefreshToken {
     }
 
     fn grant_tokens(&self, setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
-        let token = setup.material.secret(REFRESH_TOKEN);
-        let token = token.filter(|token| SoleToken::of(token).is_none() && !code::is_code(token));
-        Ok(Vec::from_iter(token.cloned()))
+        Ok(
+            match setup
+                .material
+                .secret(REFRESH_TOKEN)
+                .map(LoginMaterial::parse)
+            {
+                Some(LoginMaterial::RefreshToken(token)) => vec![token],
+                Some(LoginMaterial::AccessToken(_) | LoginMaterial::Code(_)) | None => Vec::new(),
+            },
+        )
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
@@ -76,8 +85,8 @@ impl CredentialRefresher for OAuth2RefreshToken {
         }
 
         let old = attempt.material.require_secret(REFRESH_TOKEN)?;
-        if let Some(token) = SoleToken::of(old) {
-            return token.mint(SystemTime::now());
+        if let LoginMaterial::AccessToken(access) = LoginMaterial::parse(old) {
+            return sole_token::mint(access, SystemTime::now());
         }
 
         // Some issuers refuse a refresh with scopes (Salesforce), and others one without (Microsoft Entra).
@@ -86,7 +95,8 @@ impl CredentialRefresher for OAuth2RefreshToken {
         } else {
             None
         };
-        let needs_scope = attempt.material.has(NEEDS_SCOPE);
+        let is_entra = KnownIssuer::at(&entra::token_url(attempt)) == Some(KnownIssuer::Entra);
+        let needs_scope = is_entra || attempt.material.has(NEEDS_SCOPE);
         let first_scope = if needs_scope { scope } else { None };
 
         let first = request(attempt, old, first_scope).await?;

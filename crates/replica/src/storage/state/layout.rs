@@ -178,6 +178,7 @@ mod tests {
             let text = String::new;
             let by = Origin {
                 who: text(),
+                name: String::new(),
                 from: text(),
                 replica: ReplicaId(1),
             };

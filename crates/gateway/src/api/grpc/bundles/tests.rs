@@ -791,6 +791,7 @@ async fn a_watch_ends_with_the_token_or_certificate_that_opened_it() {
     let expiring = |method: AuthMethod, expires_at: Option<UnixMs>| {
         Caller::Operator(Arc::new(Operator {
             subject: "ann".to_owned(),
+            display_name: String::new(),
             method,
             roles: Roles::admin(),
             scopes: None,
@@ -1049,6 +1050,7 @@ async fn a_role_counts_in_the_workspace_of_the_sandbox_that_is_read() {
     roles.add(Role::Editor, Some(Workspace::new("team-a").unwrap()));
     let editor = Caller::Operator(Arc::new(Operator {
         subject: "ann".to_owned(),
+        display_name: String::new(),
         method: AuthMethod::Oidc,
         roles,
         scopes: None,

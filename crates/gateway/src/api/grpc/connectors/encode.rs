@@ -230,7 +230,7 @@ pub(super) fn page_token(last: Option<&UserId>) -> String {
 /// The cause of a connector's rejected change, unless a later one has been applied.
 fn last_rejection(template: &Refresh) -> Option<String> {
     let rejected = template.rejected()?;
-    let applied = template.changes.as_ref()?.amended;
+    let applied = template.last_amendment();
     applied
         .is_none_or(|(last, _)| last <= rejected.asked)
         .then(|| rejected.cause.clone())

@@ -1,14 +1,9 @@
 //! The parts of a refresh's status that tell of changes and of mints in doubt.
 
+use evermint_core::change::ChangeState;
 use evermint_core::credential::{Credential, Doubt, Phase, Refresh, Verdict};
 use evermint_core::state::State;
 use evermint_proto::v1;
-
-const ON_TRIAL: &str = "the previous grant is kept until this configuration has minted a token";
-
-const PENDING: &str =
-    "a change is pending; the stored configuration stays in use until the new one has minted";
-const REJECTED: &str = "nothing is lost; correct the input, and repeat the command";
 
 const REMOVED: &str = "wait: the replica of the lost mint was removed, so the old refresh token is tried once more; if the issuer has replaced it, authorize again";
 
@@ -16,7 +11,7 @@ const REMOVED: &str = "wait: the replica of the lost mint was removed, so the ol
 pub(crate) fn on_trial(status: v1::RefreshStatus) -> v1::RefreshStatus {
     v1::RefreshStatus {
         on_trial: true,
-        cause: ON_TRIAL.to_owned(),
+        cause: ChangeState::OnTrial.description().to_owned(),
         ..status
     }
 }
@@ -40,7 +35,10 @@ pub(crate) fn complete(
         REMOVED.clone_into(&mut status.remedy);
     }
     if status.change_pending && status.cause.is_empty() {
-        PENDING.clone_into(&mut status.cause);
+        ChangeState::Pending
+            .description()
+            .clone_into(&mut status.cause);
+        ChangeState::Pending.remedy().clone_into(&mut status.remedy);
     }
 
     let Some(rejected) = refresh.rejected() else {
@@ -55,12 +53,14 @@ pub(crate) fn complete(
     if refresh.last_mint_at < Some(rejected.at) && refresh.failures == 0 {
         status.failures = 1;
         if status.cause.is_empty() {
-            let cause = &rejected.cause;
             status.cause = format!(
-                "a change was rejected because it did not mint, and the previous grant \
-                 stays in use: {cause}"
+                "{}: {}",
+                ChangeState::Rejected.description(),
+                rejected.cause
             );
-            REJECTED.clone_into(&mut status.remedy);
+            ChangeState::Rejected
+                .remedy()
+                .clone_into(&mut status.remedy);
         }
     }
     status

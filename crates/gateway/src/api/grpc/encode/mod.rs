@@ -5,6 +5,7 @@ pub(crate) mod change;
 mod replay;
 
 use evermint_core::audit::{AuditEvent, AuditRecord, Link, MintEnd};
+use evermint_core::change::ChangeState;
 use evermint_core::credential::{
     Credential, Doubt, LostMint, Phase, Reason, Refresh, Ticket, Verdict,
 };
@@ -18,13 +19,14 @@ use evermint_core::provider::{Provider, Route, Sandbox};
 use evermint_core::revocation::{self, Revocation, Stage, Target};
 use evermint_core::settings::Settings;
 use evermint_core::state::State;
-use evermint_core::strategy::{ReplayPolicy, Strategy};
+use evermint_core::strategy::ReplayPolicy;
 use evermint_core::time::UnixMs;
 use evermint_proto::v1;
 use evermint_protocol::voters::VoterHealth;
 
 use super::clients::encode_identity;
 use super::sandboxes::attachment;
+use crate::login_advice;
 use crate::bundle::encode::verdict;
 use crate::ports::MemberRole;
 
@@ -213,7 +215,7 @@ pub(crate) fn refresh(
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
             .map(|(cause, remedy)| (cause, remedy.to_owned()))
             .unwrap_or_default(),
-        None => (health.cause.clone(), health.remedy.clone()),
+        None => (health.cause.clone(), login_advice::with_provider(&health.remedy, &provider)),
     };
     let current = blocking.map_or_else(|| credential.verdict(now), |_| health.verdict);
     // The warning is about the material that expires first.
@@ -223,11 +225,11 @@ pub(crate) fn refresh(
     });
     let needs_login =
         current == Verdict::NeedsReauthorization || (login_ends_soon && health.cause.is_empty());
-    if needs_login && config.strategy == Strategy::OAuth2RefreshToken {
-        remedy.push_str(&format!(" (`evermint provider login {provider}`)"));
+    if needs_login && let Some(command) = login_advice::login_command(config.strategy, &provider) {
+        remedy.push_str(&format!(" (`{command}`)"));
     }
     if refresh.pending().is_some() && !remedy.is_empty() {
-        remedy.push_str("; a change is pending, and applies when it has minted");
+        remedy.push_str(&format!("; {}", ChangeState::Pending.description()));
     }
     let owner = state.providers.get(&credential.id.provider);
     let mut status = v1::RefreshStatus {
@@ -322,6 +324,11 @@ pub(crate) fn revocation(state: &State, revocation: &Revocation) -> v1::Revocati
         Stage::Open(work) if work.is_deferred => {
             encoded.set_state(Stated::Open);
             encoded.cause.clone_from(&work.cause);
+        }
+        Stage::Open(work) if work.is_held && !encoded.grant => {
+            encoded.set_state(Stated::Open);
+            "new material has replaced it; the next --revoke includes it"
+                .clone_into(&mut encoded.cause);
         }
         Stage::Open(work) if work.is_held => {
             encoded.set_state(Stated::Open);
@@ -506,7 +513,7 @@ pub(crate) fn audit(state: &State, record: &AuditRecord) -> v1::AuditRecord {
             who: by.who.clone(),
             from: by.from.clone(),
             replica: by.replica.0,
-            name: String::new(),
+            name: by.name.clone(),
         }),
         event: Some(event),
         fields: fields

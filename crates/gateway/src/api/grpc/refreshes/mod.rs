@@ -69,7 +69,7 @@ impl Refreshes for Services {
             status: self.registered(&written).1.pop(),
             position: written.position.0,
             known_refresh_token: written.result.is_token_known(),
-            unchanged_material: false,
+            unchanged_material: written.result.is_material_unchanged(),
             warnings: written.result.changes.warnings,
         }))
     }

@@ -1,0 +1,138 @@
+//! Tokens that were minted with material that an operator has replaced since.
+//!
+//! A secret is often replaced because it has leaked, and then its last token may have leaked too. The first mint with the
+//! new secret would drop that token, although it is still valid. So its revocation is *held* until the token expires, and
+//! the next `--revoke` includes it. Tokens of a grant end with the grant, which [`replaced`](super::replaced) keeps.
+
+use std::time::Duration;
+
+use super::make_due;
+use super::revocation::minted_value;
+use crate::apply::Tx;
+use crate::credential::{Credential, PendingRevocation, Refresh, RefreshConfig};
+use crate::derived;
+use crate::id::{CredentialId, Generation};
+use crate::revocation::{HELD_MAX, Revocation, RevocationId, Target, Work};
+use crate::version::Feature;
+
+impl Tx<'_> {
+    /// Keeps the token of `was`, whose refresh is being replaced by `new`.
+    pub(super) fn hold_token_of(&mut self, was: &Credential, new: &Refresh) -> Option<()> {
+        let old = was.refresh.as_ref()?;
+        let is_revocable =
+            !(old.config.revoke_url.is_empty() || old.config.strategy.has_lasting_grant());
+        if !(self.state.has(Feature::ReplacedTokens)
+            && is_revocable
+            && can_revoke_for(new, &old.config))
+            || was.is_derived()
+        {
+            return None;
+        }
+
+        let value = minted_value(was).filter(|value| !value.is_expired(self.stamp.at))?;
+        let mut work = Work {
+            tokens: vec![value.outputs.get(&was.id.key)?.clone()],
+            needless_from: value.expires_at,
+            is_held: true,
+            ..self.new_work(&was.id, old, self.stamp.at)
+        };
+        // The old secret must not stay. The revocation gets the client's current one when it becomes due.
+        work.material.clear();
+        work.pending_material.clear();
+
+        let id = RevocationId {
+            credential: was.id.clone(),
+            asked: self.stamp.position,
+        };
+        self.put_revocation(self.open(id, was, Target::Value(value.generation), work)?);
+        for oldest in self.held_tokens(&was.id).iter().rev().skip(HELD_MAX) {
+            self.remove_revocation(&oldest.id);
+        }
+        Some(())
+    }
+
+    /// Has the narrowed tokens of a credential without a grant minted again, because its new material may belong to
+    /// another account.
+    pub(super) fn renew_derived(&mut self, parent: &Credential) {
+        let has_grant = parent
+            .refresh
+            .iter()
+            .any(|refresh| refresh.config.strategy.has_lasting_grant());
+        if has_grant || !self.state.has(Feature::ReplacedTokens) {
+            return;
+        }
+
+        self.drop_spares(&parent.id, 0);
+        let children = derived::of(self.state, &parent.id).map(|child| Credential::clone(child));
+        for mut child in Vec::from_iter(children) {
+            if let Some(refresh) = child
+                .refresh
+                .as_mut()
+                .filter(|refresh| !refresh.health.is_final)
+            {
+                make_due(refresh, self.stamp.at);
+                self.put_credential(child);
+            }
+        }
+    }
+
+    /// The held revocations of a credential's tokens, the oldest first.
+    pub(super) fn held_tokens(&self, id: &CredentialId) -> Vec<Revocation> {
+        let mut held = self.held(id);
+        held.retain(|revocation| revocation.target != Target::Grant);
+        held
+    }
+
+    pub(super) fn forget_expired_tokens(&mut self, id: &CredentialId) {
+        for held in self.held_tokens(id) {
+            let expiry = held.work().and_then(|work| work.needless_from);
+            if expiry.is_some_and(|expiry| expiry <= self.stamp.at) {
+                self.remove_revocation(&held.id);
+            }
+        }
+    }
+
+    /// Makes the held revocations due for a rotation with `--revoke`, which revokes the token of `superseded` itself.
+    pub(super) fn release_tokens(
+        &mut self,
+        id: &CredentialId,
+        refresh: &Refresh,
+        request: &PendingRevocation,
+        superseded: Option<Generation>,
+    ) {
+        for mut held in self.held_tokens(id) {
+            if superseded.map(Target::Value) == Some(held.target) {
+                self.remove_revocation(&held.id);
+                continue;
+            }
+
+            held.resumed = Some(request.asked);
+            held.asked_at = request.asked_at;
+            if let Some(provider) = self.state.providers.get(&id.provider) {
+                held.provider = provider.name.clone();
+            }
+            if let Some(work) = held.work_mut() {
+                let after = self.stamp.at + Duration::from_millis(request.grace_ms);
+                work.is_held = false;
+                work.start_at(work.needless_from.map_or(after, |expiry| expiry.min(after)));
+                authenticate_as(work, refresh);
+            }
+            self.put_revocation(held);
+        }
+    }
+}
+
+/// Gives the held revocation of a token the current secrets of its client.
+pub(super) fn authenticate_as(work: &mut Work, refresh: &Refresh) {
+    if can_revoke_for(refresh, &work.config) {
+        work.config = refresh.config.as_ref().clone();
+        work.material = refresh.material.clone().into();
+    }
+}
+
+/// Only the client that got a token may revoke it (RFC 7009 §2.1).
+fn can_revoke_for(refresh: &Refresh, minted_by: &RefreshConfig) -> bool {
+    let config = &refresh.config;
+    config.has_client_of(minted_by)
+        && (config.strategy, &config.revoke_url) == (minted_by.strategy, &minted_by.revoke_url)
+}

@@ -1,0 +1,139 @@
+//! The stored form of [`Changes`]. Its fields are those of earlier releases, so that all replicas write the same bytes.
+
+use serde::{Deserialize, Serialize};
+
+use crate::amendment::Pending;
+use crate::change::{Changes, Rejected, Test, TestResults, Trial};
+use crate::command::Waiting;
+use crate::credential::{Health, Reason, RefreshConfig};
+use crate::id::{Attempt, Position};
+use crate::secret::Sealed;
+use crate::small_map::SmallMap;
+use crate::time::UnixMs;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoredChanges {
+    position: Position,
+    trial: Option<Box<Trial>>,
+    undo: Option<Box<Undo>>,
+    rejected: Option<Box<Rejected>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    waiting: Option<Box<Waiting>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pending: Option<Box<Pending>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amended: Option<(Position, UnixMs)>,
+}
+
+/// Below feature level 5, a changed request is stored in place. The refresh returns to this state if the issuer refuses it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Undo {
+    /// The position of the change.
+    pub asked: Position,
+    /// The newest ticket before the change.
+    pub attempt: Attempt,
+    /// The configuration.
+    pub config: RefreshConfig,
+    /// The secret material, without the refresh token.
+    pub material: SmallMap<String, Sealed>,
+    /// The time and the reason of the next mint.
+    pub due: (UnixMs, Reason),
+    /// The status.
+    pub health: Health,
+}
+
+impl From<StoredChanges> for Changes {
+    fn from(stored: StoredChanges) -> Self {
+        let StoredChanges {
+            position,
+            trial,
+            undo,
+            rejected,
+            waiting,
+            pending,
+            amended,
+        } = stored;
+        Self {
+            position,
+            test: Test::from_parts(trial, pending),
+            waiting,
+            results: TestResults { rejected, amended },
+            legacy_undo: undo,
+        }
+    }
+}
+
+impl From<Changes> for StoredChanges {
+    fn from(changes: Changes) -> Self {
+        let Changes {
+            position,
+            test,
+            waiting,
+            results,
+            legacy_undo,
+        } = changes;
+        let (trial, pending) = test.into_parts();
+        Self {
+            position,
+            trial,
+            undo: legacy_undo,
+            rejected: results.rejected,
+            waiting,
+            pending,
+            amended: results.amended,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::amendment::Turn;
+    use crate::encoding::{decode, encode};
+
+    /// A MessagePack map with these keys and encoded values.
+    fn map(entries: &[(&str, &[u8])]) -> Vec<u8> {
+        let mut bytes = vec![0x80 + u8::try_from(entries.len()).unwrap()];
+        for (key, value) in entries {
+            bytes.extend(encode(key));
+            bytes.extend(*value);
+        }
+        bytes
+    }
+
+    #[test]
+    fn pending_amendments_keep_the_bytes_of_release_0_1_4() {
+        const NIL: &[u8] = &[0xc0];
+        const EMPTY: &[u8] = &[0x90];
+        const FALSE: &[u8] = &[0xc2];
+
+        for (attempts, turn) in [
+            (0, Turn::Amendment { rounds: 0 }),
+            (1, Turn::Stored { rounds: 0 }),
+            (4, Turn::Amendment { rounds: 2 }),
+            (5, Turn::Stored { rounds: 2 }),
+        ] {
+            let pending = map(&[
+                ("queue", EMPTY),
+                ("testers", EMPTY),
+                ("attempts", &[attempts]),
+                ("misses", &[0]),
+                ("refusal", NIL),
+                ("is_needed", FALSE),
+                ("former_due", NIL),
+            ]);
+            let stored = map(&[
+                ("position", &[7]),
+                ("trial", NIL),
+                ("undo", NIL),
+                ("rejected", NIL),
+                ("pending", &pending),
+                ("amended", &[0x92, 3, 9]),
+            ]);
+
+            let changes: Changes = decode(&stored).unwrap();
+            assert!(matches!(&changes.test, Test::Amendments(pending) if pending.turn == turn));
+            assert_eq!(encode(&changes), stored);
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! Finds the audit records about one provider or connector, which may have been renamed or deleted.
+//!
+//! Records of changes name it as `WORKSPACE/NAME`, and records about its credentials by its id.
+
+use std::collections::BTreeMap;
+
+use evermint_core::audit::AuditEvent;
+use evermint_core::command::Kind;
+use evermint_core::id::{CredentialKey, Name, ProviderId, Workspace};
+use evermint_core::state::State;
+
+use crate::error::{self, Error};
+
+/// The changes whose object is the name of a provider or a connector.
+const OF_PROVIDERS: [&str; 9] = [
+    "create-provider",
+    "update-provider",
+    "rename-provider",
+    "delete-provider",
+    "set-labels",
+    "create-connector",
+    "update-connector",
+    "resume-connector",
+    "delete-connector",
+];
+
+/// The provider of the wanted records.
+pub(super) struct AuditSubject {
+    /// Empty if it is deleted, and the record of its creation is gone.
+    ids: Vec<ProviderId>,
+    /// `WORKSPACE/NAME`; `None` if the caller has given an id.
+    object: Option<String>,
+}
+
+impl AuditSubject {
+    pub(super) fn find(state: &State, workspace: &Workspace, name: &Name) -> Result<Self, Error> {
+        let object = Some(format!("{workspace}/{name}"));
+        if let Some(provider) = state.provider_named(workspace, name) {
+            return Ok(Self {
+                ids: vec![provider.id],
+                object,
+            });
+        }
+        if let Ok(id) = name.as_str().parse() {
+            return Ok(Self {
+                ids: vec![id],
+                object: None,
+            });
+        }
+
+        let former = Self {
+            ids: former_ids(state, workspace, name),
+            object,
+        };
+        if state
+            .audit
+            .values()
+            .any(|record| former.matches(&record.event, None))
+        {
+            Ok(former)
+        } else {
+            Err(error::not_found(Kind::Provider, name))
+        }
+    }
+
+    pub(super) fn matches(&self, event: &AuditEvent, key: Option<&CredentialKey>) -> bool {
+        let is_key = |other: &str| key.is_none_or(|key| key.as_str() == other);
+        let is_named = |other: &str| self.object.as_deref() == Some(other);
+
+        match event {
+            AuditEvent::Mint { credential, .. } | AuditEvent::Revocation { credential, .. } => {
+                self.ids.contains(&credential.provider) && is_key(credential.key.as_str())
+            }
+            AuditEvent::Refused(_) => false,
+            AuditEvent::Change { command, object } if command == "read-token" => {
+                let mut words = object.split(' ');
+                words.next().is_some_and(is_named) && words.next().is_some_and(is_key)
+            }
+            AuditEvent::Change { command, object } if OF_PROVIDERS.contains(&command.as_str()) => {
+                key.is_none()
+                    && renamed(object).map_or(is_named(object), |(old, new)| {
+                        is_named(old) || is_named(&new)
+                    })
+            }
+            AuditEvent::Change { object, .. } => credential_in(object)
+                .is_some_and(|(id, other)| self.ids.contains(&id) && is_key(other)),
+        }
+    }
+}
+
+/// The ids of the providers that have had this name, as far as the trail and the revocations still show them.
+fn former_ids(state: &State, workspace: &Workspace, name: &Name) -> Vec<ProviderId> {
+    let revoked = state
+        .revocations
+        .values()
+        .filter(|r| (&r.workspace, &r.provider) == (workspace, name));
+    let mut ids = Vec::from_iter(revoked.map(|r| r.id.credential.provider));
+
+    let wanted = format!("{workspace}/{name}");
+    let mut named: BTreeMap<String, ProviderId> = BTreeMap::new();
+    let mut created = None;
+    for record in state.audit.values() {
+        let AuditEvent::Change { command, object } = &record.event else {
+            continue;
+        };
+
+        match command.as_str() {
+            "create-provider" | "create-connector" => {
+                named.remove(object);
+                created = Some((record.position, object));
+            }
+            // The command that creates a provider also configures its refreshes, and their records have its id.
+            "configure-refresh" => {
+                if let Some((_, name)) =
+                    created.filter(|(position, _)| *position == record.position)
+                    && let Some((id, _)) = credential_in(object)
+                {
+                    named.insert(name.clone(), id);
+                }
+            }
+            "rename-provider" => {
+                if let Some((old, new)) = renamed(object)
+                    && let Some(id) = named.remove(old)
+                {
+                    named.insert(new, id);
+                }
+            }
+            _ => continue,
+        }
+        ids.extend(named.get(&wanted).filter(|id| !ids.contains(id)).copied());
+    }
+    ids
+}
+
+/// Both names in `WORKSPACE/OLD to NEW`, each with the workspace.
+fn renamed(object: &str) -> Option<(&str, String)> {
+    let (old, new) = object.split_once(" to ")?;
+    let (workspace, _) = old.split_once('/')?;
+    Some((old, format!("{workspace}/{new}")))
+}
+
+/// The provider and the key in an object that begins with `ID:KEY`.
+fn credential_in(object: &str) -> Option<(ProviderId, &str)> {
+    let (id, key) = object.split(' ').next()?.split_once(':')?;
+    Some((id.parse().ok()?, key))
+}
