@@ -15,6 +15,7 @@ mod joining;
 mod keys;
 mod last_release;
 mod leader_kills;
+mod leaked_secret;
 mod lost_answer;
 mod oauth_clients;
 mod paused_owner;

@@ -448,6 +448,10 @@ async function admin(req, res, url) {
       return json(res, 200, { approved: true, client_id: code.clientId, grant_id: code.grantId });
     }
     case 'POST /admin/ttl': ttl[body.client_id] = { access: body.access, refresh: body.refresh, id: body.id }; return json(res, 200, ttl);
+    case 'POST /admin/secret': {                      // {client_id, client_secret}: the old secret stops working
+      (await provider.Client.find(body.client_id)).clientSecret = body.client_secret;
+      return json(res, 200, { replaced: body.client_id });
+    }
     case 'POST /admin/revoke': await revokeGrant(body.grant_id, 'admin'); return json(res, 200, { revoked: body.grant_id });
     case 'POST /admin/fault':
       if (!MODES.includes(body.mode)) return json(res, 400, { error: 'no such mode' });
