@@ -95,8 +95,8 @@ class Deployment:
         self.start_all()
         return restored.stderr
 
-    def run(self, line, index=0, stdin=""):
-        return self.execute(line, index, input=stdin, capture_output=True)
+    def run(self, line, index=0, stdin="", variables=None):
+        return self.execute(line, index, variables, input=stdin, capture_output=True)
 
     def run_at_terminal(self, line):
         """Runs a command as a script does that somebody has started at a terminal. Any question gets a "no"."""
@@ -108,14 +108,17 @@ class Deployment:
             os.close(keyboard)
             os.close(terminal)
 
-    def execute(self, line, index, **streams):
+    def execute(self, line, index, variables=None, **streams):
         variables = {
             "HOME": str(self.directory),
             "EVERMINT_GATEWAY": f"http://{self.replicas[index].api}",
             "EVERMINT_ADMIN_TOKEN_FILE": "admin-token",
+            **(variables or {}),
         }
         command = [PROGRAM, *line.split()]
-        return subprocess.run(command, cwd=self.directory, env=variables, text=True, timeout=180, check=False, **streams)
+        return subprocess.run(
+            command, cwd=self.directory, env=variables, text=True, timeout=180, check=False, **streams
+        )
 
     def require(self, line):
         result = self.run(line)

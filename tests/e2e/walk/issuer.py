@@ -38,6 +38,7 @@ class Issuer:
         self.trusted_subjects = {}
         self.grant_of = {}
         self.spent = set()
+        self.revoked_tokens = set()
         self.reused = []
         self.is_down = False
         self.lock = threading.Lock()
@@ -62,6 +63,8 @@ class Issuer:
             return 401, {"error": "invalid_client"}
         if path == "/revoke":
             return self.revoke(form["token"])
+        if form["grant_type"] == "client_credentials":
+            return 200, {"access_token": new_secret(), "token_type": "Bearer", "expires_in": 3600}
         return self.refresh(form.get("code") or form.get("refresh_token"))
 
     def refresh(self, token):
@@ -77,6 +80,7 @@ class Issuer:
         return 200, {**tokens, "token_type": "Bearer", "expires_in": 3600, "account_id": grant.account}
 
     def revoke(self, token):
+        self.revoked_tokens.add(token)
         target = self.grant_of.get(token)
         if not target or target.is_revoked:
             return 200, {}

@@ -11,9 +11,11 @@ from contextlib import closing
 from pathlib import Path
 
 from deployment import Deployment
+from hosts import Hosts
 from issuer import Issuer
+from rules import Violation
 from steps import WEIGHTS, recover_and_mint
-from world import Violation, World
+from world import World
 
 
 def walk(seed, numbers, trace=lambda _: None):
@@ -22,9 +24,10 @@ def walk(seed, numbers, trace=lambda _: None):
     with (
         tempfile.TemporaryDirectory() as directory,
         closing(Issuer(revokes_accounts=seed % 2 == 0)) as issuer,
+        closing(Hosts()) as hosts,
         closing(Deployment(Path(directory))) as cluster,
     ):
-        world = World(cluster, issuer, trace)
+        world = World(cluster, issuer, hosts, trace)
         world.set_up()
         try:
             for number in numbers:

@@ -4,7 +4,10 @@ import json
 
 from deployment import SIZE
 from issuer import new_secret
-from world import APPLIED, PENDING, REJECTED, Holder, check
+from reports import exists
+from routes import decide_on_vendor, delete_routes, set_route
+from rules import check
+from world import APPLIED, PENDING, REJECTED, WRONG_USAGE, Holder
 
 USERS = ["u1", "u2", "u3", "u4"]
 
@@ -51,7 +54,7 @@ def create_providers(world):
     names = [new_name(world) for _ in range(world.random.randint(1, SIZE))]
     world.issuer.client_secrets[names[0]] = [new_secret()]
     grant = world.issuer.authorize(names[0], "operator-" + names[0])
-    results = world.run(*[declaration(world, name, grant) for name in names], expect=(APPLIED, REJECTED, 2))
+    results = world.run(*[declaration(world, name, grant) for name in names], expect=(APPLIED, REJECTED, WRONG_USAGE))
 
     winners = [name for name, result in zip(names, results, strict=True) if result.returncode == APPLIED]
     check("a token has one holder", len(winners) == 1, results)
@@ -118,13 +121,62 @@ def mistype_provider_secret(world):
 
 def delete_provider(world):
     for name in some(world, world.providers):
-        holder = world.providers.pop(name)
+        holder = world.deleted[name] = world.providers.pop(name)
         revokes = bool(holder.grant) and world.random.random() < 0.7
         if revokes:
             world.run(f"provider delete {name} --revoke")
         else:
-            check("a script is not asked", world.cluster.run_at_terminal(f"provider delete {name}").returncode == 0, name)
+            check(
+                "a script is not asked", world.cluster.run_at_terminal(f"provider delete {name}").returncode == 0, name
+            )
         world.release(holder, revokes)
+
+
+def delete_providers_in_part(world):
+    """A script deletes two providers, the second of which cannot be revoked, and then tries again."""
+    for name in some(world, with_grant(world)) if world.is_healthy else []:
+        holder = world.deleted[name] = world.providers.pop(name)
+        for _ in range(2):
+            [result] = world.run(f"provider delete {name} llm --revoke --wait", expect=(REJECTED,))
+            check("each object is reported", f"grant of {name}/TOKEN was revoked" in result.stdout, result)
+        world.release(holder, revokes=True)
+
+
+def delete_through_context(world):
+    """The context has the first replica and the workspace `team`. The shell may export another replica and workspace."""
+    replicas = [f"http://{replica.api}" for replica in world.cluster.replicas]
+    workspaces = ["team", "exported"]
+    name = new_name(world)
+    world.cluster.require(f"context set team --gateway={replicas[0]} --admin-token-file=admin-token --workspace=team")
+    for workspace in workspaces:
+        world.cluster.require(f"sandbox create {name} --workspace={workspace}")
+
+    variables = {
+        "EVERMINT_GATEWAY": world.random.choice(replicas),
+        "EVERMINT_WORKSPACE": world.random.choice(workspaces),
+    }
+    meant = variables["EVERMINT_WORKSPACE"]
+    has_conflict = meant != "team" and variables["EVERMINT_GATEWAY"] != replicas[0]
+    expected = WRONG_USAGE if has_conflict else APPLIED
+    world.run(f"--context=team sandbox delete {name}", expect=(expected,), variables=variables)
+
+    deleted = [workspace for workspace in workspaces if not exists(world, "sandbox", name, workspace)]
+    check("only named objects change", deleted == ([] if has_conflict else [meant]), f"{variables}: {deleted}")
+
+
+def change_machine_secret(world):
+    """A client secret has leaked with its token. The operator replaces the secret, and revokes the token if possible."""
+    leaked = world.cluster.api("GET", "token/machine")
+    world.machine_tokens[leaked["generation"]] = leaked["value"]
+
+    secret = new_secret()
+    world.issuer.client_secrets["machine"] = [secret]
+    expected = PENDING if world.issuer.is_down else APPLIED
+    world.run(f"provider update machine --credential=client_secret={secret}", expect=(expected,))
+
+    if not world.issuer.is_down:
+        world.run("provider rotate machine --revoke=0s --wait")
+        check("a leaked token is revoked", leaked["value"] in world.issuer.revoked_tokens, leaked["generation"])
 
 
 def confirmation(world, user, code):
@@ -249,6 +301,12 @@ WEIGHTS = {
     change_provider_secret: 4,
     mistype_provider_secret: 4,
     delete_provider: 3,
+    delete_providers_in_part: 2,
+    delete_through_context: 3,
+    change_machine_secret: 4,
+    set_route: 7,
+    delete_routes: 2,
+    decide_on_vendor: 2,
     connect_user: 10,
     fail_login: 3,
     import_users: 5,

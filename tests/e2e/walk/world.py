@@ -1,32 +1,18 @@
 """What the operator of a walk believes, and the rules that compare this with the cluster and the issuer."""
 
-import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 from deployment import SIZE
 from issuer import MARKER, Grant, new_secret
+from reports import check_report
+from routes import Routing, set_up_routes
+from rules import check, eventually
 
-APPLIED, REJECTED, PENDING = 0, 1, 3
-SETTLE_SECONDS = 120
+APPLIED, REJECTED, WRONG_USAGE, PENDING = 0, 1, 2, 3
 
-
-class Violation(Exception):
-    def __init__(self, rule, details):
-        super().__init__(f"{rule}: {details}")
-        self.rule = rule
-
-
-def check(rule, holds, details):
-    if not holds:
-        raise Violation(rule, details)
-
-
-def eventually(rule, find_problem):
-    deadline = time.monotonic() + SETTLE_SECONDS
-    while problem := find_problem():
-        check(rule, time.monotonic() < deadline, problem)
-        time.sleep(0.1)
+# These providers exist throughout: one with client credentials, and one with the key of a model gateway.
+PERMANENT = {"machine", "llm"}
 
 
 @dataclass
@@ -42,20 +28,24 @@ class Holder:
 
 
 class World:
-    def __init__(self, cluster, issuer, trace):
+    def __init__(self, cluster, issuer, hosts, trace):
         self.cluster = cluster
         self.issuer = issuer
+        self.hosts = hosts
         self.trace = trace
         self.random = None
         self.providers = {}
+        self.deleted = {}
         self.users = {}
+        self.machine_tokens = {}
+        self.routing = Routing()
         self.imports = []
         self.to_revoke = []
         self.is_restored = False
 
     def set_up(self):
         url = self.issuer.url
-        self.issuer.client_secrets["app"] = [new_secret()]
+        self.issuer.client_secrets.update(app=[new_secret()], machine=[new_secret()])
 
         self.cluster.create()
         self.cluster.require("cluster settings set backoff_base=200ms backoff_cap=1s")
@@ -65,16 +55,25 @@ class World:
             f"--authorization-endpoint={url}/login --token-url={url}/token --revoke-url={url}/revoke "
             f"--config=client_id=app --credential=client_secret={self.issuer.client_secrets['app'][0]}"
         )
+        self.cluster.require(
+            f"provider create machine --type=generic-oauth2 --credential-key=TOKEN --token-url={url}/token "
+            f"--revoke-url={url}/revoke --config=client_id=machine "
+            f"--credential=client_secret={self.issuer.client_secrets['machine'][0]}"
+        )
+        set_up_routes(self)
 
     @property
     def is_healthy(self):
         return not (self.issuer.is_down or self.is_restored)
 
-    def run(self, *lines, expect=(APPLIED,), stdin=""):
+    def run(self, *lines, expect=(APPLIED,), stdin="", variables=None):
         """Runs commands at the same time, each through another replica."""
         first = self.random.randrange(SIZE)
         with ThreadPoolExecutor() as pool:
-            running = [pool.submit(self.cluster.run, line, (first + n) % SIZE, stdin) for n, line in enumerate(lines)]
+            running = [
+                pool.submit(self.cluster.run, line, (first + n) % SIZE, stdin, variables)
+                for n, line in enumerate(lines)
+            ]
         results = [future.result() for future in running]
 
         for line, result in zip(lines, results, strict=True):
@@ -82,6 +81,7 @@ class World:
             self.trace(f"    {line} -> {result.returncode}")
             check("no secret is shown", MARKER not in output, line)
             check("the exit status is truthful", result.returncode in expect, f"{line}: {result.returncode}: {output}")
+            check_report(self, line, result)
         return results
 
     def run_without_effect(self, line, **options):
@@ -141,7 +141,7 @@ class World:
 
         providers = {provider["name"] for provider in self.cluster.api("GET", "providers")["providers"]}
         stored = providers | self.connected_users()
-        check("only named objects change", stored == {*self.providers, *self.users}, stored)
+        check("only named objects change", stored == {*PERMANENT, *self.providers, *self.users}, stored)
 
     def check_tokens(self):
         """Everybody mints, and reads a token of their own grant."""

@@ -1,0 +1,61 @@
+"""A model vendor and two company gateways, which record whether they have received a key."""
+
+import json
+import threading
+from http.server import BaseHTTPRequestHandler, HTTPServer
+
+VENDOR = "vendor"
+GATEWAYS = ["gateway-1", "gateway-2"]
+
+
+class Host(HTTPServer):
+    def __init__(self):
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.address = f"127.0.0.1:{self.server_port}"
+        self.url = f"http://{self.address}/v1"
+        self.received = []
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers.get("content-length", 0))).decode()
+        self.server.received.append(f"{self.path}\n{self.headers}{body}")
+
+        self.send_response(200)
+        self.send_header("content-type", "application/json")
+        self.send_header("content-length", "2")
+        self.end_headers()
+        self.wfile.write(b"{}")
+
+    def log_message(self, *_):
+        pass
+
+
+class Hosts(dict):
+    """The hosts by name."""
+
+    def __init__(self):
+        super().__init__({name: Host() for name in [VENDOR, *GATEWAYS]})
+
+    def profile(self):
+        """The vendor's profile, which has the form of the built-in one for OpenAI."""
+        vendor = self[VENDOR]
+        return json.dumps({
+            "id": "vendor",
+            "credentials": [{"name": "key", "env_vars": ["MODEL_KEY"], "auth_style": "bearer"}],
+            "endpoints": [{"host": "127.0.0.1", "port": vendor.server_port}],
+            "inference": [{"base_url": vendor.url, "protocols": ["openai_chat_completions"]}],
+        })  # fmt: skip
+
+    def take_receivers(self, key):
+        """The names of the hosts that have received `key` since the last call."""
+        receivers = {name for name, host in self.items() if any(key in request for request in host.received)}
+        for host in self.values():
+            host.received.clear()
+        return receivers
+
+    def close(self):
+        for host in self.values():
+            host.shutdown()
+            host.server_close()
