@@ -1,10 +1,12 @@
-# Number of replicas: 1, 3 or 5.
+# Number of replicas: 1, 3 or 5. Before you lower it, remove the replicas from the cluster (docs/guides/kubernetes.md).
 replicas: 3
 
 image:
   repository: evermint
   # The chart's appVersion by default.
   tag: ""
+  # Such as sha256:…. It takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
@@ -38,13 +40,42 @@ persistence:
 
 backup:
   # Each replica writes scheduled backups to a second volume. `[backup]` in `config` sets their interval and number.
+  # For a running release, follow the steps in docs/guides/kubernetes.md.
   enabled: false
   size: 10Gi
   storageClassName: ""
   # One ReadWriteMany claim for all replicas, instead of one for each.
   existingClaim: ""
-  # The name of a file on that volume, from which an empty replica is restored. Needs `replicas: 1`.
+  # Runs rclone beside each replica, to copy its backups to object storage. Nothing is deleted there.
+  objectStorage:
+    # A destination in rclone's form, such as backups:BUCKET/evermint. Nothing is copied if it is empty.
+    remote: ""
+    # Secret with the file `rclone.conf`.
+    secretName: evermint-rclone
+    # How often it looks for new backups.
+    every: 5m
+    # It needs `rclone`, `sh` and `sleep`.
+    image: rclone/rclone:1.73.3
+    resources:
+      requests: { cpu: 10m, memory: 64Mi }
+      limits: { memory: 256Mi }
+  # The name of a backup to restore. Needs `replicas: 1`. A replica that has data ignores it, unless
+  # `recovery.keepDataAs` is set.
   restore: ""
+  # Where that backup is: "volume" or "objectStorage".
+  restoreFrom: volume
+
+# Replaces the cluster by a new one with one replica. Follow docs/guides/kubernetes.md, and reset these values afterwards.
+recovery:
+  # Creates the new cluster from the pod's own data, after the majority is lost.
+  survivor: false
+  # The number of the pod that becomes the new cluster.
+  pod: 0
+  # A new name, under which the pod's present data directory stays on its volume.
+  keepDataAs: ""
+
+# How long a stopping replica keeps serving, until Services and load balancers have stopped sending it requests.
+shutdownDelay: 5s
 
 service:
   type: ClusterIP
@@ -72,6 +103,10 @@ clusterDomain: cluster.local
 podLabels: {}
 podAnnotations: {}
 extraEnv: []
+# More containers in the replicas' pods. They can mount `extraVolumes`, and the chart's volumes `data` and `backups`.
+extraContainers: []
+# These run before the chart's own.
+extraInitContainers: []
 # Fields that replace the chart's, for the pod and its containers. "" removes one, such as `runAsUser` on OpenShift.
 podSecurityContext: {}
 securityContext: {}
@@ -84,6 +119,11 @@ resources:
 antiAffinity: soft
 nodeSelector: {}
 tolerations: []
+# For the replicas, such as { maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule }.
+# The chart adds a missing `labelSelector`.
+topologySpreadConstraints: []
+# For the replicas and the shared agents.
+priorityClassName: ""
 
 # Providers with `--identity host` (docs/guides/keyless.md). GKE and EKS need only `workspaces`.
 hostIdentity:

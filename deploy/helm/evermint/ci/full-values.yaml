@@ -25,7 +25,12 @@ networkPolicy:
 serviceMonitor: { enabled: true, labels: { release: prometheus } }
 extraVolumes: [{ name: corporate-ca, configMap: { name: corporate-ca } }]
 extraVolumeMounts: [{ name: corporate-ca, mountPath: /etc/corporate-ca, readOnly: true }]
-backup: { enabled: true, size: 50Gi, storageClassName: cheap }
+backup: { enabled: true, size: 50Gi, storageClassName: cheap, objectStorage: { remote: "backups:bucket/evermint" } }
+shutdownDelay: 1m
+extraContainers: [{ name: shipper, image: registry.example.com/shipper }]
+extraInitContainers: [{ name: tools, image: registry.example.com/tools }]
+topologySpreadConstraints: [{ maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule }]
+priorityClassName: critical
 service: { type: LoadBalancer, externalTrafficPolicy: Local, loadBalancerSourceRanges: [10.0.0.0/8], annotations: { team: agents } }
 ingress: { enabled: true, className: nginx, host: login.example.com, tlsSecretName: login }
 podLabels: { team: agents }

@@ -52,3 +52,18 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- ceil $sum | int }}
 {{- end -}}
+
+{{/* The image of evermint. A digest takes precedence over the tag. */}}
+{{- define "evermint.image" -}}
+{{- if .Values.image.digest -}}
+{{ .Values.image.repository }}@{{ .Values.image.digest }}
+{{- else -}}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{- end -}}
+{{- end -}}
+
+{{/* The security context of the chart's containers. */}}
+{{- define "evermint.securityContext" -}}
+{{- $defaults := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- include "evermint.overridden" (list $defaults .Values.securityContext) }}
+{{- end -}}

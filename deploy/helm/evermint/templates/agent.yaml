@@ -34,12 +34,15 @@ spec:
       enableServiceLinks: false
       # After the delay and the running calls, the agent needs up to 15 seconds to report and export the last calls.
       terminationGracePeriodSeconds: {{ add (include "evermint.seconds" $delay) (include "evermint.seconds" $grace) 15 }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . | quote }}
+      {{- end }}
       imagePullSecrets: {{- toYaml .Values.imagePullSecrets | nindent 8 }}
       {{- $pod := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "seccompProfile" (dict "type" "RuntimeDefault") }}
       securityContext: {{- include "evermint.overridden" (list $pod .Values.podSecurityContext) | nindent 8 }}
       containers:
         - name: agent
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          image: {{ include "evermint.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           args:
             - agent
@@ -72,8 +75,7 @@ spec:
           # With /readyz, an outage of the cluster would remove all pods from the service, and cut off running tasks.
           readinessProbe: { httpGet: { path: /servingz, port: metrics }, periodSeconds: 3 }
           resources: {{- toYaml ($agent.resources | default dict) | nindent 12 }}
-          {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
-          securityContext: {{- include "evermint.overridden" (list $container .Values.securityContext) | nindent 12 }}
+          securityContext: {{- include "evermint.securityContext" . | nindent 12 }}
           volumeMounts:
             - { name: files, mountPath: /etc/evermint/agent, readOnly: true }
             - { name: state, mountPath: /var/lib/evermint }

@@ -1,107 +1,65 @@
 {{- $name := include "evermint.name" . }}
-{{- $domain := include "evermint.domain" . }}
-{{- $replicas := int .Values.replicas }}
 {{- /* `helm upgrade --reuse-values` can leave this section out. */}}
 {{- $login := .Values.workloadLogin | default dict }}
 {{- $identity := .Values.hostIdentity | default dict }}
 {{- $azure := empty $identity.azureClientId | ternary dict (dict "azure.workload.identity/use" "true") }}
 {{- $backup := .Values.backup | default dict }}
-{{- $ingress := .Values.ingress | default dict }}
-{{- if and $backup.restore (or (ne $replicas 1) (not $backup.enabled)) }}
-{{- fail "backup.restore needs backup.enabled=true and replicas=1: each restored replica is a cluster of its own" }}
-{{- end }}
+{{- $recovery := .Values.recovery | default dict }}
+{{- $storage := $backup.objectStorage | default dict }}
+{{- $delay := .Values.shutdownDelay | default "5s" }}
+{{- include "evermint.checkValues" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "evermint.labels" . | nindent 4 }}
 spec:
-  replicas: {{ $replicas }}
+  replicas: {{ int .Values.replicas }}
+  {{- with int $recovery.pod }}
+  ordinals: { start: {{ . }} }
+  {{- end }}
   serviceName: {{ $name }}-peers
   # The first replica is ready only when the others have joined.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {{- include "evermint.selector" . | nindent 6 }}
+  # Nothing in the template may depend on `replicas`: a change of size would restart the remaining voters.
   template:
     metadata:
       labels: {{- merge (include "evermint.labels" . | fromYaml) $azure (.Values.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         checksum/config: {{ .Values.config | sha256sum }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+        {{- merge (dict) (.Values.podAnnotations | default dict) (dict "kubectl.kubernetes.io/default-container" "evermint") | toYaml | nindent 8 }}
     spec:
       serviceAccountName: {{ $name }}
       # Variables of a service named "evermint" would look like settings.
       enableServiceLinks: false
-      # Running mints have 30 seconds to finish.
-      terminationGracePeriodSeconds: 45
+      # After the delay, running mints have 30 seconds to finish.
+      terminationGracePeriodSeconds: {{ add (include "evermint.seconds" $delay) 45 }}
+      {{- with .Values.priorityClassName }}
+      priorityClassName: {{ . | quote }}
+      {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- $pod := dict "runAsNonRoot" true "runAsUser" 10001 "runAsGroup" 10001 "fsGroup" 10001 "seccompProfile" (dict "type" "RuntimeDefault") }}
       securityContext: {{- include "evermint.overridden" (list $pod .Values.podSecurityContext) | nindent 8 }}
+      {{- if or .Values.extraInitContainers $backup.restore $recovery.survivor }}
+      initContainers:
+        {{- with .Values.extraInitContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if and $backup.restore (eq (toString $backup.restoreFrom) "objectStorage") }}
+        {{- include "evermint.downloadContainer" . | nindent 8 }}
+        {{- end }}
+        {{- if or $backup.restore $recovery.survivor }}
+        {{- include "evermint.restoreContainer" . | nindent 8 }}
+        {{- end }}
+      {{- end }}
       containers:
         - name: evermint
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- if $backup.restore }}
-          command:
-            - sh
-            - -ec
-            - '[ -e "$EVERMINT_DATA_DIR/identity" ] || evermint cluster restore "$EVERMINT_BACKUP_DIRECTORY/$0"; exec evermint "$@"'
-            - {{ $backup.restore | quote }}
-          {{- end }}
           args: [serve]
-          env:
-            - name: POD_NAME
-              valueFrom: { fieldRef: { fieldPath: metadata.name } }
-            - { name: EVERMINT_CONFIG, value: /etc/evermint/config/evermint.toml }
-            - { name: EVERMINT_DATA_DIR, value: /var/lib/evermint/data }
-            - { name: EVERMINT_BOOTSTRAP_EXPECT, value: {{ $replicas | quote }} }
-            - name: EVERMINT_PEERS
-              value: {{ range $i := until $replicas }}{{ if $i }},{{ end }}{{ $name }}-{{ $i }}.{{ $domain }}:7444{{ end }}
-            - { name: EVERMINT_API_LISTEN, value: "0.0.0.0:7443" }
-            - { name: EVERMINT_API_ADVERTISE, value: "https://$(POD_NAME).{{ $domain }}:7443" }
-            - { name: EVERMINT_API_TLS_CERT, value: /etc/evermint/tls/tls.crt }
-            - { name: EVERMINT_API_TLS_KEY, value: /etc/evermint/tls/tls.key }
-            - { name: EVERMINT_PEER_LISTEN, value: "0.0.0.0:7444" }
-            - { name: EVERMINT_PEER_ADVERTISE, value: "$(POD_NAME).{{ $domain }}:7444" }
-            - { name: EVERMINT_PEER_TLS_CA, value: /etc/evermint/tls/ca.crt }
-            - { name: EVERMINT_PEER_TLS_CERT, value: /etc/evermint/tls/tls.crt }
-            - { name: EVERMINT_PEER_TLS_KEY, value: /etc/evermint/tls/tls.key }
-            - { name: EVERMINT_PEER_TLS_NAME, value: {{ $domain }} }
-            - { name: EVERMINT_ADMIN_LISTEN, value: "0.0.0.0:7445" }
-            - { name: EVERMINT_ADMIN_TOKEN_FILE, value: /etc/evermint/secrets/admin-token }
-            {{- if not (regexMatch "(?m)^\\s*\\[kek\\]" .Values.config) }}
-            - { name: EVERMINT_KEK_FILE, value: /etc/evermint/secrets/kek }
-            {{- end }}
-            # Kubernetes lets the group read mounted secrets.
-            - { name: EVERMINT_KEK_ANY_MODE, value: "true" }
-            {{- if $login.enabled }}
-            - { name: EVERMINT_ISSUERS_KUBERNETES_API, value: {{ $login.apiServer | default "https://kubernetes.default.svc" | quote }} }
-            - { name: EVERMINT_ISSUERS_KUBERNETES_ACCOUNT, value: /etc/evermint/kubernetes }
-            {{- end }}
-            {{- if (.Values.console | default dict).enabled }}
-            - { name: EVERMINT_CONSOLE_LISTEN, value: "0.0.0.0:7446" }
-            {{- end }}
-            {{- with $identity.workspaces }}
-            - { name: EVERMINT_ISSUERS_HOST_IDENTITY, value: {{ join "," . | quote }} }
-            {{- end }}
-            - { name: EVERMINT_LOG_FORMAT, value: json }
-            # For commands in this container.
-            - name: EVERMINT_GATEWAY
-              value: "https://{{ $name }}.{{ .Release.Namespace }}.svc:7443,https://$(POD_NAME).{{ $domain }}:7443"
-            - { name: EVERMINT_TLS_CA, value: /etc/evermint/tls/ca.crt }
-            {{- if $backup.enabled }}
-            - { name: EVERMINT_BACKUP_DIRECTORY, value: /var/backups/evermint }
-            {{- end }}
-            {{- if and $ingress.enabled (not (regexMatch "(?m)^[^#]*public_url" .Values.config)) }}
-            - { name: EVERMINT_LOGIN_PUBLIC_URL, value: {{ printf "https://%s" $ingress.host | quote }} }
-            {{- end }}
-            {{- with .Values.extraEnv }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+          {{- include "evermint.replicaContainer" . | nindent 10 }}
           ports:
             - { name: api, containerPort: 7443 }
             - { name: peer, containerPort: 7444 }
@@ -109,11 +67,6 @@ spec:
             {{- if (.Values.console | default dict).enabled }}
             - { name: console, containerPort: 7446 }
             {{- end }}
-          {{- if $backup.restore }}
-          startupProbe:
-            httpGet: { path: /livez, port: admin }
-            failureThreshold: 180
-          {{- end }}
           livenessProbe:
             httpGet: { path: /livez, port: admin }
             periodSeconds: 10
@@ -123,27 +76,14 @@ spec:
             httpGet: { path: /readyz, port: admin }
             periodSeconds: 5
             timeoutSeconds: 3
-          resources: {{- toYaml .Values.resources | nindent 12 }}
-          {{- $container := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
-          securityContext: {{- include "evermint.overridden" (list $container .Values.securityContext) | nindent 12 }}
-          volumeMounts:
-            - { name: data, mountPath: /var/lib/evermint }
-            - { name: config, mountPath: /etc/evermint/config, readOnly: true }
-            - { name: secrets, mountPath: /etc/evermint/secrets, readOnly: true }
-            - { name: tls, mountPath: /etc/evermint/tls, readOnly: true }
-            {{- if $login.enabled }}
-            - { name: kubernetes, mountPath: /etc/evermint/kubernetes, readOnly: true }
-            {{- end }}
-            {{- if $backup.enabled }}
-            - { name: backups, mountPath: /var/backups/evermint }
-            {{- end }}
-            {{- if $identity.ibm }}
-            - { name: ibm, mountPath: /var/run/secrets/tokens, readOnly: true }
-            {{- end }}
-            {{- with .Values.extraVolumeMounts }}
-            {{- toYaml . | nindent 12 }}
-            {{- end }}
+        {{- if $storage.remote }}
+        {{- include "evermint.uploadContainer" . | nindent 8 }}
+        {{- end }}
+        {{- with .Values.extraContainers }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       volumes:
+        - { name: evermint-tmp, emptyDir: {} }
         - name: config
           configMap: { name: {{ $name }} }
         - name: secrets
@@ -160,6 +100,10 @@ spec:
         {{- if and $backup.enabled $backup.existingClaim }}
         - name: backups
           persistentVolumeClaim: { claimName: {{ $backup.existingClaim | quote }} }
+        {{- end }}
+        {{- if $storage.remote }}
+        - name: rclone
+          secret: { secretName: {{ $storage.secretName | default "evermint-rclone" | quote }}, defaultMode: 0440 }
         {{- end }}
         {{- if $identity.ibm }}
         - name: ibm
@@ -185,6 +129,13 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "evermint.selector" . | nindent 20 }}
           {{- end }}
+      {{- with .Values.topologySpreadConstraints }}
+      topologySpreadConstraints:
+        {{- $replicas := dict "matchLabels" (include "evermint.selector" $ | fromYaml) }}
+        {{- range . }}
+        - {{- hasKey . "labelSelector" | ternary . (merge (dict "labelSelector" $replicas) .) | toYaml | nindent 10 }}
+        {{- end }}
+      {{- end }}
       {{- with .Values.nodeSelector }}
       nodeSelector: {{- toYaml . | nindent 8 }}
       {{- end }}
