@@ -9,7 +9,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use crate::router::call::Dialect;
+use crate::model_api::call::Dialect;
 use crate::upstream::body;
 use crate::upstream::body::Body;
 

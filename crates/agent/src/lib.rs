@@ -15,8 +15,8 @@
 //! `/route/NAME/`. Otherwise the route of the requested model is used, or else the first route with the
 //! call's protocol: `inference.local` first, then by name.
 //!
-//! Start reading at `server` (connections), then `inference` (the path of a call: `call`, `route`,
-//! `routed_call`, `rewrite`, `strip`, `attempts`), `proxy` and `metadata`. `rejected_token` handles tokens that an upstream rejects.
+//! Start reading at `server`, which accepts connections and identifies the caller. It passes each request to `router`
+//! (model calls, with a table of their stages), `proxy` or `metadata`. The first two send it through `upstream`.
 //! `evermint-client` decides whether a value may be used.
 
 mod access;
@@ -28,9 +28,11 @@ mod error;
 mod error_response;
 mod local;
 mod metadata;
+mod model_api;
 mod namespace;
 mod program;
 mod proxy;
+mod quota;
 mod router;
 mod server;
 mod shared;
@@ -39,6 +41,7 @@ mod system;
 mod tasks;
 mod telemetry;
 mod upstream;
+mod vendor;
 
 pub use agent::Agent;
 pub use config::{Callers, Cloud, Config, EchoedTokens, Metadata, Unbound};

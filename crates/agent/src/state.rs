@@ -8,13 +8,13 @@ use evermint_client::{AgentConnection, Call, Client};
 use opentelemetry_sdk::trace::SpanData;
 use tokio::sync::mpsc;
 
-use crate::callers::quota::Quota;
 use crate::config::{Config, EchoedTokens};
 use crate::error::Error;
 use crate::proxy::ca::Ca;
 use crate::proxy::destination::{Destinations, Inner};
 use crate::proxy::github::Owners;
 use crate::proxy::hints::Hints;
+use crate::quota::Quota;
 use crate::router::attempts::WorkingAttempts;
 use crate::tasks::Tasks;
 use crate::telemetry::metrics::Metrics;

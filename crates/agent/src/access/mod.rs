@@ -12,7 +12,7 @@ use evermint_core::access::AccessLevel;
 use http::{HeaderMap, Method, Uri};
 use request::{Ambiguity, NormalPath, Reading};
 
-use crate::router::json_object::JsonObject;
+use crate::model_api::json_object::JsonObject;
 
 /// A request as the upstream would get it.
 pub(crate) struct AccessRequest<'a> {

@@ -5,9 +5,9 @@
 
 use std::borrow::Cow;
 
-use crate::router::call::model_in_path;
-use crate::router::json_object::JsonObject;
-use crate::router::model_name::likeness;
+use crate::model_api::call::model_in_path;
+use crate::model_api::json_object::JsonObject;
+use crate::model_api::model_name::likeness;
 
 /// The ends of the paths of calls whose JSON body names the model.
 const MODEL_IN_BODY: [&str; 16] = [

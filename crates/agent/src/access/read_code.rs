@@ -7,7 +7,7 @@ use http::header::CONTENT_TYPE;
 
 use super::AccessRequest;
 use super::request::{NormalPath, Reading, parameters};
-use crate::router::json_object::JsonObject;
+use crate::model_api::json_object::JsonObject;
 
 const GRAPHQL: [&str; 2] = ["/graphql", "/api/graphql"];
 

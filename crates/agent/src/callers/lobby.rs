@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-use super::quota::{Quota, Slot};
 use crate::error_response::ErrorResponse;
+use crate::quota::{Quota, Slot};
 
 pub(crate) struct Lobby {
     waiting: Mutex<BTreeMap<u64, CancellationToken>>,

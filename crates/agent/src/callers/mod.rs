@@ -1,7 +1,6 @@
 //! Decides for which sandbox a request is made, if for any.
 
 pub(crate) mod lobby;
-pub(crate) mod quota;
 pub(crate) mod readiness;
 pub(crate) mod sandboxes;
 pub(crate) mod secret;

@@ -13,10 +13,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::quota::Quota;
 use super::readiness::Readiness;
 use super::secret;
 use crate::error_response::ErrorResponse;
+use crate::quota::Quota;
 use crate::state::{AgentState, Common};
 use crate::telemetry::names;
 use crate::upstream::lease::{self, Lease};

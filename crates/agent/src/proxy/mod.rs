@@ -31,7 +31,6 @@ use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
 use tokio::net::TcpStream;
 
-use crate::callers::quota::Slot;
 use crate::error_response::ErrorResponse;
 pub(crate) use crate::proxy::errors::refuse;
 use crate::proxy::errors::{
@@ -41,6 +40,7 @@ use crate::proxy::hints::BlockedBy;
 use crate::proxy::outgoing::{outgoing_head, parse_host};
 use crate::proxy::placeholder::OriginalRequest;
 use crate::proxy::target::ProxyTarget;
+use crate::quota::Slot;
 use crate::router::inference;
 use crate::server::{AgentServer, ConnectionKind};
 use crate::state::AgentState;

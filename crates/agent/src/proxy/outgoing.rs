@@ -7,10 +7,10 @@ use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Request, Uri, Version};
 
-use crate::callers::quota::Slot;
 use crate::error_response::ErrorResponse;
 use crate::proxy::errors::bad_request;
 use crate::proxy::target::{ProxyTarget, default_port};
+use crate::quota::Slot;
 use crate::upstream::strip;
 
 /// The head of the request to an endpoint, still with its placeholders.

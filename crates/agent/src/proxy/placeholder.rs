@@ -10,11 +10,11 @@ use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Uri};
 
 use crate::access::{Content, read_code};
 use crate::error_response::ErrorResponse;
+use crate::model_api::json_object::JsonObject;
 use crate::proxy::hints;
 use crate::proxy::sigv4::Signature;
 use crate::proxy::target::ProxyTarget;
 use crate::proxy::token_fields::FieldFormat;
-use crate::router::json_object::JsonObject;
 use crate::state::AgentState;
 use crate::upstream::body;
 use crate::upstream::body::{Body, BodyError, OutgoingBody, Recording, full};

@@ -1,8 +1,8 @@
 //! The host and port that a proxy request leads to.
 
 use std::fmt;
-use std::net::IpAddr;
 
+use evermint_core::network::is_loopback;
 use http::uri::{Authority, Scheme};
 
 use crate::proxy::ca::{OWN_HOSTS, host_of};
@@ -34,10 +34,7 @@ impl ProxyTarget {
     }
 
     pub(super) fn is_loopback(&self) -> bool {
-        match self.host.parse::<IpAddr>() {
-            Ok(address) => address.is_loopback(),
-            Err(_) => self.host == "localhost",
-        }
+        is_loopback(&self.host)
     }
 }
 

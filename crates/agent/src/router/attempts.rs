@@ -12,14 +12,15 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::error_response::ErrorResponse;
-use crate::router::call::RoutableCall;
-use crate::router::model_name::likeness;
+use crate::model_api::call::RoutableCall;
+use crate::model_api::model_name::likeness;
 use crate::router::repair::Repair;
+use crate::router::route;
 use crate::router::routed_call::RoutedCall;
-use crate::router::vertex::Location;
-use crate::router::{route, vertex};
 use crate::telemetry::names;
 use crate::upstream::body::{Body, full};
+use crate::vendor::vertex;
+use crate::vendor::vertex::Location;
 
 /// Most repairs of one call.
 const REPAIRS_MAX: usize = 8;

@@ -15,16 +15,17 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
 use crate::error_response::ErrorResponse;
+use crate::model_api::call::{RoutableCall, segment};
+use crate::model_api::json_object::JsonObject;
+use crate::model_api::model_name::{has, is_embedding};
 use crate::router::attempts::{Attempts, WorkingAttempts, error_message, read};
-use crate::router::call::RoutableCall;
-use crate::router::json_object::JsonObject;
-use crate::router::model_name::{has, is_embedding};
-use crate::router::rewrite::segment;
+use crate::router::credential::basic;
 use crate::router::route;
-use crate::router::routed_call::{CallBody, RoutedCall, basic};
-use crate::router::vertex::Location;
+use crate::router::routed_call::{CallBody, RoutedCall};
 use crate::upstream::body::{BoxError, OutgoingBody};
 use crate::upstream::{Connectors, UpstreamClient, UpstreamFailure};
+use crate::vendor::bedrock;
+use crate::vendor::vertex::Location;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -86,7 +87,7 @@ pub async fn check_route(
         .ok_or_else(|| not_possible("its model cannot be tested with a short text request"))?;
     if snapshot
         .routes()
-        .any(|route| super::bedrock::needs_key(route) && super::bedrock::key(route).is_none())
+        .any(|route| bedrock::needs_key(route) && bedrock::key(route).is_none())
     {
         return Err(not_possible(
             "its requests are signed with a key pair, which only an agent receives",
@@ -261,7 +262,7 @@ fn printable(text: &str, route: Route<'_>) -> String {
     }
     let words = text.split(|c: char| c.is_control() || c.is_whitespace());
     let line = Vec::from_iter(
-        words.filter(|word| !word.is_empty() && !word.contains(super::bedrock::KEY_PREFIX)),
+        words.filter(|word| !word.is_empty() && !word.contains(bedrock::KEY_PREFIX)),
     )
     .join(" ");
     line.chars().take(TEXT_MAX).collect()

@@ -12,11 +12,11 @@ use http::{Request, Response, StatusCode};
 
 use crate::access::Content;
 use crate::error_response::ErrorResponse;
+use crate::model_api::call::{Dialect, RoutableCall};
 use crate::proxy::ca::OWN_HOSTS;
 use crate::router::attempts::{Attempt, Attempts, Outcome};
-use crate::router::azure::AzureCall;
-use crate::router::call::{Dialect, RoutableCall};
 use crate::router::routed_call::{CallBody, RoutedCall};
+use crate::router::send::send_to_route;
 use crate::router::{models, route};
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
@@ -27,6 +27,7 @@ use crate::upstream::first_token::is_expected;
 use crate::upstream::lease;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::time_limits::TimeLimits;
+use crate::vendor::azure::AzureCall;
 
 /// Forwards a call to the upstream of its route.
 pub(crate) async fn serve(
@@ -225,7 +226,7 @@ async fn send(
             members: content.members(),
             is_routed: !matches!(call.call, RoutableCall::Other { .. }),
         };
-        let sending = exchange.send_to_route(route, request, known, content.streamed());
+        let sending = send_to_route(&mut exchange, route, request, known, content.streamed());
         if let Some(response) = sending.await? {
             return Ok(response);
         }

@@ -1,18 +1,24 @@
 //! `inference.local`: sends model calls to the upstream of their route.
+//!
+//! The server has identified the caller. A call then passes through these stages, which `inference` runs in order:
+//!
+//! | Stage | Module |
+//! | --- | --- |
+//! | Recognize the call, and read its body | `model_api::call`, `routed_call` |
+//! | Select the destination | `route` |
+//! | Build the request for that destination | `routed_call`, `rewrite`, `vendor` |
+//! | Add the credential | `credential` |
+//! | Check the rules, send and record | `send`, `upstream::exchange` |
+//! | Decide whether a refused call is sent again | `attempts`, `repair` |
 
 pub(crate) mod attempts;
-mod azure;
-pub(crate) mod bedrock;
-pub(crate) mod call;
 pub(crate) mod check;
-pub(crate) mod gateway;
+mod credential;
+mod gateway;
 pub(crate) mod inference;
-pub(crate) mod json_object;
-pub(crate) mod model_name;
-pub(crate) mod models;
-pub(crate) mod repair;
-pub(crate) mod rewrite;
+mod models;
+mod repair;
+mod rewrite;
 pub(crate) mod route;
-pub(crate) mod routed_call;
-pub(crate) mod vertex;
-pub(crate) mod watsonx;
+mod routed_call;
+mod send;

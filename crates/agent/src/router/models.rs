@@ -5,8 +5,8 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
 use crate::error_response::{ErrorResponse, json_response};
-use crate::router::call::Dialect;
-use crate::router::model_name::{likeness, published};
+use crate::model_api::call::Dialect;
+use crate::model_api::model_name::{likeness, published};
 use crate::upstream::body::Body;
 
 /// The models of all routes, in a format that the SDKs of the dialect accept.

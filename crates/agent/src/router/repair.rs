@@ -3,8 +3,8 @@
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::router::json_object::JsonObject;
-use crate::router::vertex;
+use crate::model_api::json_object::JsonObject;
+use crate::vendor::vertex;
 
 const QUOTA_PROJECT: HeaderName = HeaderName::from_static("x-goog-user-project");
 

@@ -1,13 +1,12 @@
 //! Computes the URL and the body of the request to the upstream.
 
 use http::{HeaderMap, Uri};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::router::call::{RoutableCall, is_version};
-use crate::router::json_object::JsonObject;
-use crate::router::model_name::published;
-use crate::router::vertex::Location;
-use crate::router::{azure, vertex, watsonx};
+use crate::model_api::call::{RoutableCall, is_version, segment};
+use crate::model_api::json_object::JsonObject;
+use crate::model_api::model_name::published;
+use crate::vendor::vertex::Location;
+use crate::vendor::{azure, vertex, watsonx};
 
 /// The upstream of a route.
 #[derive(Clone, Copy, Debug)]
@@ -166,17 +165,6 @@ fn streaming(action: &str, streamed: bool) -> String {
 fn has_version(base: &str) -> bool {
     let path = base.split_once("://").map_or("", |(_, rest)| rest);
     path.split('/').skip(1).any(is_version)
-}
-
-/// Encodes one path segment. Model names may contain a slash (`vendor/model`) and a colon.
-pub(crate) fn segment(text: &str) -> String {
-    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
-        .remove(b'-')
-        .remove(b'.')
-        .remove(b'_')
-        .remove(b'~')
-        .remove(b'@');
-    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use evermint_environment::protocols::{declares, further, serves};
 use http::{HeaderName, StatusCode};
 
 use crate::error_response::ErrorResponse;
-use crate::router::call::RoutableCall;
-use crate::router::model_name::{is_chat, is_embedding, is_realtime, likeness};
-use crate::router::vertex::Location;
-use crate::router::watsonx;
+use crate::model_api::call::RoutableCall;
+use crate::model_api::model_name::{is_chat, is_embedding, is_realtime, likeness};
+use crate::vendor::vertex::Location;
+use crate::vendor::watsonx;
 
 pub(crate) const HEADER: HeaderName = HeaderName::from_static("x-evermint-route");
 
@@ -157,4 +157,10 @@ fn unserved<'a>(call: &RoutableCall, routes: impl IntoIterator<Item = Route<'a>>
         "no route supports {what} for this call, and Evermint does not translate between protocols: {}; use an SDK for one of these protocols, or add a route with `evermint inference set`",
         offers.collect::<Vec<_>>().join("; ")
     )
+}
+
+/// The response for a route whose settings do not result in a valid request.
+pub(super) fn unusable(route: Route<'_>, problem: &str) -> ErrorResponse {
+    let text = format!("route {:?} cannot be used: {problem}", route.name());
+    ErrorResponse::new(StatusCode::BAD_GATEWAY, "bad-route", text)
 }

@@ -1,28 +1,25 @@
 //! Reads an inference call, and builds the request to the upstream of its route.
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use evermint_client::{Auth, Route};
-use evermint_environment::protocols::serves;
-use http::header::{
-    AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, UPGRADE,
-};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, UPGRADE};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode, Uri};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, StatusCode};
 use http_body::Body as _;
 
 use crate::error_response::ErrorResponse;
+use crate::model_api::call::{Dialect, RoutableCall, decoded, model_in_path, segment};
+use crate::model_api::json_object::JsonObject;
+use crate::model_api::model_name::{is_realtime, likeness};
 use crate::router::attempts::Attempt;
-use crate::router::azure::AzureCall;
-use crate::router::call::{Dialect, RoutableCall, decoded, model_in_path};
-use crate::router::json_object::JsonObject;
-use crate::router::model_name::{is_realtime, likeness};
-use crate::router::rewrite::{RouteTarget, segment};
-use crate::router::{bedrock, gateway, route, vertex, watsonx};
+use crate::router::rewrite::RouteTarget;
+use crate::router::route::unusable;
+use crate::router::{credential, gateway, route};
 use crate::upstream::body::{Body, BodyError, OutgoingBody, Recording, full};
 use crate::upstream::plain_http::AllowedNetworks;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::{UpstreamLimits, body, strip};
+use crate::vendor::azure::AzureCall;
+use crate::vendor::{vertex, watsonx};
 
 /// Anthropic rejects calls without a version; SDKs always send one.
 const ANTHROPIC_VERSION: (HeaderName, HeaderValue) = (
@@ -187,7 +184,7 @@ impl<'a> RoutedCall<'a> {
         strip::credentials(&mut headers, route.passthrough_headers());
         headers.remove(CONTENT_LENGTH);
         headers.remove(EXPECT);
-        add(route, &mut headers)?;
+        add_route_headers(route, &mut headers)?;
         if self.call.is_messages() && !target.model_in_path {
             let (name, version) = ANTHROPIC_VERSION;
             headers.entry(name).or_insert(version);
@@ -230,20 +227,7 @@ impl<'a> RoutedCall<'a> {
             .map_err(|problem| unusable(route, &problem))?;
         let mut request = Request::new(body.unwrap_or_else(body::empty));
         *request.method_mut() = self.head.method.clone();
-        *request.uri_mut() = authorize(route, uri, &mut headers)?;
-        if route.provider_type() == "anthropic" {
-            crate::upstream::anthropic::allow_bearer(&mut headers);
-        }
-        // Claude on Azure takes the resource's key in Anthropic's header.
-        if let Some(key) = headers
-            .get("api-key")
-            .filter(|_| route.provider_type() == "azure-openai" && serves(route, "anthropic"))
-            .cloned()
-        {
-            headers.insert("x-api-key", key);
-        }
-
-        gateway::add_credential_headers(route, &mut headers)?;
+        *request.uri_mut() = credential::add(route, uri, &mut headers)?;
         if let Some(networks) = route.plain_http_networks() {
             request
                 .extensions_mut()
@@ -295,7 +279,7 @@ fn azure_call(head: &Parts) -> Option<AzureCall<'_>> {
 }
 
 /// Adds the route's headers. A header of the caller takes precedence if the route forwards it.
-fn add(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
+fn add_route_headers(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
     for (name, value) in route.headers() {
         let unfit = || unusable(route, "one of its headers is invalid");
         let is_passed_on = route.passthrough_headers().contains(name);
@@ -306,77 +290,6 @@ fn add(route: Route<'_>, headers: &mut HeaderMap) -> Result<(), ErrorResponse> {
         }
     }
     Ok(())
-}
-
-/// Adds the route's token in the place that the upstream expects.
-fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri, ErrorResponse> {
-    if let Some(login) = route.login_required() {
-        return Err(ErrorResponse::login_required(login));
-    }
-
-    let token = route.token();
-    token.usable().map_err(|why| {
-        let (route, provider) = (route.name(), route.provider());
-        let text = format!("provider {provider:?} of route {route:?} has no valid token: {why}");
-        ErrorResponse::temporary("no-token", text)
-    })?;
-    let value = token.value().and_then(|secret| secret.expose_str());
-    let value = value.ok_or_else(|| unusable(route, "its credential has no single text value"))?;
-
-    // Bedrock takes an API key, which is derived from the AWS credentials.
-    let made = bedrock::needs_key(route)
-        .then(|| {
-            bedrock::key(route)
-                .ok_or_else(|| unusable(route, "its provider has no AWS_SECRET_ACCESS_KEY"))
-        })
-        .transpose()?;
-    let value = made.as_deref().unwrap_or(value);
-
-    let unfit = || {
-        unusable(
-            route,
-            "its token contains characters that are not allowed there",
-        )
-    };
-    let named = |name: &str| name.parse().map_err(|_| unfit());
-    let (name, text) = match route.auth() {
-        Auth::Unspecified => (AUTHORIZATION, format!("Bearer {value}")),
-        Auth::Bearer { header } if header.is_empty() => (AUTHORIZATION, format!("Bearer {value}")),
-        Auth::Bearer { header } => (named(header)?, format!("Bearer {value}")),
-        Auth::Header { name, prefix } => (named(name)?, format!("{prefix}{value}")),
-        Auth::Basic { user } => (AUTHORIZATION, format!("Basic {}", basic(user, value))),
-        Auth::Query { param } => {
-            let join = if uri.query().is_some() { '&' } else { '?' };
-            let (name, value) = (segment(param), segment(value));
-            let uri = format!("{uri}{join}{name}={value}").parse();
-            return uri.map_err(|_| unfit());
-        }
-        Auth::Path { template } => {
-            let path = template.replace("{credential}", &segment(value));
-            let query = uri.query().map(|query| format!("?{query}"));
-            let query = query.unwrap_or_default();
-            let uri = format!("{}{path}{query}", route.base_url()).parse();
-            return uri.map_err(|_| unfit());
-        }
-    };
-
-    let mut header: HeaderValue = text.parse().map_err(|_| unfit())?;
-    header.set_sensitive(true);
-    headers.insert(name, header);
-    Ok(uri)
-}
-
-/// The credentials of Basic authentication. Without a user, the token is `USER:PASSWORD`.
-pub(crate) fn basic(user: &str, token: &str) -> String {
-    match user {
-        "" => STANDARD.encode(token),
-        user => STANDARD.encode(format!("{user}:{token}")),
-    }
-}
-
-fn unusable(route: Route<'_>, problem: &str) -> ErrorResponse {
-    let text = format!("route {:?} cannot be used: {problem}", route.name());
-    ErrorResponse::new(StatusCode::BAD_GATEWAY, "bad-route", text)
 }
 
 fn unread(unread: BodyError) -> ErrorResponse {

@@ -6,20 +6,18 @@ use std::time::Duration;
 
 use evermint_client::{AccessPolicy, Auth, Credential, Route, Snapshot, Token};
 use evermint_metrics::Counted;
-use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, SET_COOKIE, TRANSFER_ENCODING};
+use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
 
 use crate::access::{self, AccessRequest, Content, read_code};
-use crate::callers::quota::Slot;
 use crate::config::EchoedTokens;
 use crate::error_response::ErrorResponse;
-use crate::router::gateway;
+use crate::quota::Slot;
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::call_span::CallSpan;
-use crate::telemetry::names;
 use crate::upstream::body::{Body, Recording};
 use crate::upstream::echo::{EchoDetector, SentSecret};
 use crate::upstream::lease::{self, Lease};
@@ -32,6 +30,7 @@ use crate::upstream::{
     self, PlainConnection, Protocol, UpstreamFailure, body, expect, first_token, lfs, refusal,
     strip, upgrade,
 };
+use crate::vendor::anthropic;
 
 /// The pause before a token that may have been too new is sent again.
 const YOUNG_TOKEN_PAUSE: Duration = Duration::from_secs(1);
@@ -123,6 +122,11 @@ impl<'a> Exchange<'a> {
         }
     }
 
+    /// The headers as the program sent them.
+    pub(crate) fn request_headers(&self) -> &HeaderMap {
+        &self.head.headers
+    }
+
     /// Reads the program's body within the time of the call.
     pub(crate) async fn in_time<T>(
         &self,
@@ -137,65 +141,6 @@ impl<'a> Exchange<'a> {
             let deadline = self.limits.deadline();
             Box::pin(first_token::wait(self.state, deadline, lacks_token)).await;
         }
-    }
-
-    /// Like [`Self::send`], for a request with the token of `route`.
-    pub(crate) async fn send_to_route(
-        &mut self,
-        route: Route<'_>,
-        request: Request<Body>,
-        content: Content<'_>,
-        streamed: Option<&Recording>,
-    ) -> Result<Option<Response<Body>>, ErrorResponse> {
-        let token = route.token();
-        let bearer = request
-            .headers()
-            .get(http::header::AUTHORIZATION)
-            .and_then(|v| v.to_str().ok()?.strip_prefix("Bearer "));
-        // It can be a key that the agent has made from the token.
-        let sent = bearer
-            .filter(|sent| sent.starts_with("bedrock-api-key-"))
-            .map(Into::into)
-            .or_else(|| token.value().cloned());
-        let secret = sent.map(|value| (token.key().to_owned(), value));
-        let attempt = Attempt {
-            request,
-            protocol: Protocol::Negotiated,
-            tokens: &[SentToken::Route(route)],
-            secrets: secret
-                .into_iter()
-                .chain(gateway::header_secrets(route))
-                .collect(),
-            content,
-            streamed,
-            connection: None,
-        };
-        let failed = |failure: &UpstreamFailure| {
-            let text = format!("the upstream of route {:?}: {failure}", route.name());
-            match failure {
-                UpstreamFailure::Unreachable(_) => {
-                    ErrorResponse::temporary("upstream-unreachable", text)
-                }
-                _ => ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-broken", text),
-            }
-        };
-        let began = std::time::Instant::now();
-        let mut response = self.send(attempt, failed).await?;
-        if let Some(response) = &mut response {
-            if matches!(response.status().as_u16(), 401 | 403) {
-                gateway::warn_of_removed_headers(route, &self.head.headers);
-            }
-
-            // Cookies belong to the route's credential.
-            response.headers_mut().remove(SET_COOKIE);
-            tracing::debug!(
-                { names::ROUTE } = route.name(),
-                { names::STATUS } = response.status().as_u16(),
-                { names::ELAPSED_MS } = began.elapsed().as_millis(),
-                "inference call answered"
-            );
-        }
-        Ok(response)
     }
 
     /// Sends an attempt. Returns the program's response, or `None` if the caller has to send another attempt with the
@@ -363,7 +308,7 @@ impl<'a> Exchange<'a> {
     ) -> Request<Body> {
         let protocol = upgrade.map_or(protocol, |_| Protocol::Http1);
         request.extensions_mut().insert(protocol);
-        super::anthropic::fit(&mut request);
+        anthropic::fit(&mut request);
         let length = request.body().size_hint().exact();
         let (sent, headers) = (&self.head.headers, request.headers_mut());
         if let Some(upgrade) = upgrade {

@@ -1,6 +1,5 @@
 //! HTTP client for upstreams, with a connection pool and timeouts.
 
-pub(crate) mod anthropic;
 pub(crate) mod body;
 pub(crate) mod connector;
 pub(crate) mod echo;

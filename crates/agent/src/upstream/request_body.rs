@@ -14,7 +14,7 @@ use hyper::body::Incoming;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::callers::quota::Slot;
+use crate::quota::Slot;
 
 /// How long the rest of a refused request is read, and how long it may pause.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

@@ -2,7 +2,7 @@
 
 pub(crate) use evermint_core::profile::pasted_url::is_version;
 use http::{HeaderMap, Method};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 /// The API family that defines the caller's error bodies and streams.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -217,6 +217,17 @@ pub(crate) fn model_in_path(path: &str) -> Option<String> {
         Some((_, publisher)) => format!("{publisher}{model}"),
         None => model,
     })
+}
+
+/// Encodes one path segment. Model names may contain a slash (`vendor/model`) and a colon.
+pub(crate) fn segment(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~')
+        .remove(b'@');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 pub(crate) fn decoded(text: &str) -> String {

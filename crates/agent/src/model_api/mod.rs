@@ -1,0 +1,5 @@
+//! The calls of model APIs as programs send them. Both the router and the access rules read calls through this module.
+
+pub(crate) mod call;
+pub(crate) mod json_object;
+pub(crate) mod model_name;

@@ -1,0 +1,73 @@
+//! Hands a request with the token of a route to the exchange, which checks the rules, sends it and records it.
+
+use evermint_client::Route;
+use http::header::SET_COOKIE;
+use http::{Request, Response, StatusCode};
+
+use crate::access::Content;
+use crate::error_response::ErrorResponse;
+use crate::router::gateway;
+use crate::telemetry::names;
+use crate::upstream::body::{Body, Recording};
+use crate::upstream::exchange::{Attempt, Exchange, SentToken};
+use crate::upstream::{Protocol, UpstreamFailure};
+use crate::vendor::bedrock;
+
+/// Returns the program's response, or `None` if the caller has to send another attempt with the current token.
+pub(super) async fn send_to_route(
+    exchange: &mut Exchange<'_>,
+    route: Route<'_>,
+    request: Request<Body>,
+    content: Content<'_>,
+    streamed: Option<&Recording>,
+) -> Result<Option<Response<Body>>, ErrorResponse> {
+    let token = route.token();
+    let bearer = request
+        .headers()
+        .get(http::header::AUTHORIZATION)
+        .and_then(|v| v.to_str().ok()?.strip_prefix("Bearer "));
+    // It can be a key that the agent has made from the token.
+    let sent = bearer
+        .filter(|sent| sent.starts_with(bedrock::KEY_PREFIX))
+        .map(Into::into)
+        .or_else(|| token.value().cloned());
+    let secret = sent.map(|value| (token.key().to_owned(), value));
+    let attempt = Attempt {
+        request,
+        protocol: Protocol::Negotiated,
+        tokens: &[SentToken::Route(route)],
+        secrets: secret
+            .into_iter()
+            .chain(gateway::header_secrets(route))
+            .collect(),
+        content,
+        streamed,
+        connection: None,
+    };
+    let failed = |failure: &UpstreamFailure| {
+        let text = format!("the upstream of route {:?}: {failure}", route.name());
+        match failure {
+            UpstreamFailure::Unreachable(_) => {
+                ErrorResponse::temporary("upstream-unreachable", text)
+            }
+            _ => ErrorResponse::new(StatusCode::BAD_GATEWAY, "upstream-broken", text),
+        }
+    };
+    let began = std::time::Instant::now();
+    let mut response = exchange.send(attempt, failed).await?;
+    if let Some(response) = &mut response {
+        if matches!(response.status().as_u16(), 401 | 403) {
+            gateway::warn_of_removed_headers(route, exchange.request_headers());
+        }
+
+        // Cookies belong to the route's credential.
+        response.headers_mut().remove(SET_COOKIE);
+        tracing::debug!(
+            { names::ROUTE } = route.name(),
+            { names::STATUS } = response.status().as_u16(),
+            { names::ELAPSED_MS } = began.elapsed().as_millis(),
+            "inference call answered"
+        );
+    }
+    Ok(response)
+}
