@@ -200,6 +200,15 @@ async fn measure(count: usize) -> anyhow::Result<Vec<u64>> {
 
 /// Creates the connector and its client. Returns the header of the client's login.
 pub(crate) async fn register(cluster: &Cluster, url: &str) -> anyhow::Result<String> {
+    register_with_policy(cluster, url, None).await
+}
+
+/// Like [`register`], for an issuer with this replay policy.
+pub(crate) async fn register_with_policy(
+    cluster: &Cluster,
+    url: &str,
+    replay: Option<v1::ReplayPolicy>,
+) -> anyhow::Result<String> {
     let channel = cluster.members[0].connect().await?;
     let secret = v1::StaticCredential {
         value: "s".repeat(40),
@@ -219,6 +228,7 @@ pub(crate) async fn register(cluster: &Cluster, url: &str) -> anyhow::Result<Str
         credentials: [("client_secret".to_owned(), secret)].into(),
         refresh: Some(v1::ConfigureRefreshRequest {
             token_url: format!("{url}/token"),
+            replay,
             ..Default::default()
         }),
         ..Default::default()
@@ -268,13 +278,13 @@ pub(crate) async fn import_users(
 }
 
 /// The memory of each replica in bytes.
-fn memory(cluster: &Cluster) -> anyhow::Result<Vec<u64>> {
+pub(crate) fn memory(cluster: &Cluster) -> anyhow::Result<Vec<u64>> {
     let running = cluster.members.iter().filter_map(|m| m.process.as_ref());
     running.map(|process| process.memory()).collect()
 }
 
 /// The growth of each replica in KiB, divided by `count`.
-fn each(before: &[u64], after: &[u64], count: usize) -> String {
+pub(crate) fn each(before: &[u64], after: &[u64], count: usize) -> String {
     let growth = before.iter().zip(after).map(|(before, after)| {
         let kib = (*after as f64 - *before as f64) / 1024.0;
         format!("{:.2}", kib / count as f64)

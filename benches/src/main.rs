@@ -9,6 +9,7 @@ mod cluster;
 mod connections;
 mod cores;
 mod credentials;
+mod dead_grants;
 mod deletions;
 mod failover;
 mod http_reads;
@@ -125,6 +126,8 @@ enum Which {
     Soak,
     /// Bytes written for one deletion every 5 s over ten minutes, among `--connections` users and a tenth of them.
     Deletions,
+    /// Retries, CPU time and memory of `--connections` grants that their issuer keeps refusing, over 20 minutes.
+    DeadGrants,
     /// Calls through the agent, beside calls to the API itself and through a bare proxy; what rules and records add; its memory with large bodies.
     Calls,
     /// One agent for 1,000 and 10,000 sandboxes, beside an agent for one.
@@ -238,6 +241,9 @@ async fn run(args: &Args) -> anyhow::Result<()> {
     }
     if args.which.contains(&Which::Deletions) {
         deletions::run(args.connections, args.baseline.as_deref()).await?;
+    }
+    if args.which.contains(&Which::DeadGrants) {
+        dead_grants::run(args.connections).await?;
     }
     if wanted(Which::Outage) {
         outage::run(args.credentials, args.issuer_rate, args.rounds).await?;

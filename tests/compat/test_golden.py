@@ -90,6 +90,8 @@ class GoldenCase(unittest.TestCase):
             self.assertIn("https://gateway.example.com/v1", route)
             self.assertIn("sales", route)
             self.assertIn("fenced.example.com", replica.call("sandbox get fenced -o json").stdout)
+            # Release 0.1.4 has stopped this reusable grant after one refusal.
+            eventually("the retry of the refused grant", lambda: replica.refresh("blocked")["verdict"] == "fresh")
 
         replica.call("audit verify")
         records = [json.loads(line) for line in replica.call("audit export").stdout.splitlines()]

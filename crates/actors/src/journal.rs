@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use evermint_core::encoding;
 use evermint_core::id::{CredentialId, SessionId, TicketId};
+use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::journal::JournalEntry;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -193,6 +194,10 @@ impl Journal {
     /// # Errors
     /// The error of the file system. The entry may or may not be on disk.
     pub async fn write(self: &Arc<Self>, entry: JournalEntry) -> io::Result<()> {
+        if has_defect(Defect::NoJournal) {
+            return Ok(());
+        }
+
         let (written, wait) = oneshot::channel();
         let is_first = {
             let mut waiting = lock(&self.waiting);

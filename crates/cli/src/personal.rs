@@ -40,6 +40,11 @@ impl ReplicaDirectory {
         self.path.join("evermint-data")
     }
 
+    /// The commands that `--from-existing` has allowed.
+    pub fn commands_dir(&self) -> PathBuf {
+        self.path.join("commands")
+    }
+
     pub fn settings_file(&self) -> PathBuf {
         self.path.join("evermint.toml")
     }
@@ -64,7 +69,12 @@ impl ReplicaDirectory {
     /// The keys and the data, which need not exist.
     pub(crate) fn secrets(&self) -> Vec<PathBuf> {
         let mut secrets = secrets_named_in(&self.settings_file());
-        secrets.extend([self.kek_file(), self.admin_token_file(), self.data_dir()]);
+        secrets.extend([
+            self.kek_file(),
+            self.admin_token_file(),
+            self.data_dir(),
+            self.commands_dir(),
+        ]);
         secrets
     }
 }

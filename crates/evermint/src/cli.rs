@@ -22,7 +22,7 @@ use evermint_server::{serve, settings};
 use crate::host::connector::{self as host_connector, ConnectorCommand};
 use crate::host::replica_options::showing;
 use crate::host::{cluster, doctor, keygen, personal, recovery, support_bundle};
-use crate::{brief_help, completions, man};
+use crate::{brief_help, completions, long_help, man};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -180,15 +180,18 @@ where
     T: Into<std::ffi::OsString> + Clone,
 {
     let args: Vec<std::ffi::OsString> = args.into_iter().map(Into::into).collect();
-    let matches = command().try_get_matches_from(&args).map_err(|error| {
-        let is_brief = match error.kind() {
-            ErrorKind::DisplayHelp => args.iter().any(|arg| arg == "-h"),
-            kind => kind == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand,
-        };
-        let brief = is_brief
-            .then(|| brief_help::shorten(command(), "evermint").try_get_matches_from(&args));
-        hide(brief.and_then(Result::err).unwrap_or(error))
-    })?;
+    let with_long_help = long_help::with_unwrapped_examples(command());
+    let matches = with_long_help
+        .try_get_matches_from(&args)
+        .map_err(|error| {
+            let is_brief = match error.kind() {
+                ErrorKind::DisplayHelp => args.iter().any(|arg| arg == "-h"),
+                kind => kind == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand,
+            };
+            let brief = is_brief
+                .then(|| brief_help::shorten(command(), "evermint").try_get_matches_from(&args));
+            hide(brief.and_then(Result::err).unwrap_or(error))
+        })?;
     let mut cli = Cli::from_arg_matches(&matches)?;
     cli.given = GivenOptions::of(&matches);
 

@@ -5,6 +5,7 @@ mod brief_help;
 pub mod cli;
 mod completions;
 mod host;
+mod long_help;
 mod man;
 
 pub use evermint_process::exit;

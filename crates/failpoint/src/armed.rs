@@ -7,7 +7,7 @@ use std::{env, fs, io};
 
 use rustix::process::{Signal, getpid, kill_process};
 
-use crate::{Bug, DIRECTORY, FailpointAction, HIT, PLANTED, Point};
+use crate::{DIRECTORY, FailpointAction, HIT, Point};
 
 /// Contained in every program with failpoints, and in no other. A replica with failpoints logs it at
 /// the start.
@@ -56,13 +56,6 @@ pub async fn hold(point: Point) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     reach(point, "");
-}
-
-/// Whether this process was started with the defect `bug`.
-pub fn planted(bug: Bug) -> bool {
-    static NAME: OnceLock<Option<String>> = OnceLock::new();
-    let name = NAME.get_or_init(|| env::var(PLANTED).ok());
-    name.as_deref() == Some(bug.name())
 }
 
 fn directory() -> Option<&'static Path> {

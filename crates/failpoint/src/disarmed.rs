@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::{Bug, Point};
+use crate::Point;
 
 /// Does nothing.
 #[inline(always)]
@@ -21,10 +21,4 @@ pub const fn check(_: Point, _: &str) -> io::Result<()> {
 #[inline(always)]
 pub fn hold(_: Point) -> std::future::Ready<()> {
     std::future::ready(())
-}
-
-/// Always `false`.
-#[inline(always)]
-pub const fn planted(_: Bug) -> bool {
-    false
 }

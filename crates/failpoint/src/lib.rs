@@ -11,9 +11,9 @@
 //! ```
 //!
 //! Before the process acts, it renames the file to `before-commit.hit`, so each file acts once and the
-//! test sees that it did. The environment variable in [`PLANTED`] selects a defect at the start.
+//! test sees that it did. The environment variable in [`PLANTED`] selects a [`Defect`] at the start.
 
-mod bug;
+mod defect;
 mod point;
 
 #[cfg(feature = "failpoints")]
@@ -22,10 +22,12 @@ mod armed;
 mod disarmed;
 
 #[cfg(feature = "failpoints")]
-pub use armed::{MARK, check, hold, planted, reach};
-pub use bug::Bug;
+pub use armed::{MARK, check, hold, reach};
+#[cfg(feature = "defects")]
+pub use defect::plant_defects;
+pub use defect::{Defect, has_defect};
 #[cfg(not(feature = "failpoints"))]
-pub use disarmed::{check, hold, planted, reach};
+pub use disarmed::{check, hold, reach};
 pub use point::{FailpointAction, Point};
 
 /// The environment variable that names the directory of armed points.

@@ -21,6 +21,7 @@ mod auth;
 mod bundle;
 mod error;
 mod limits;
+mod login_advice;
 mod metrics;
 mod names;
 mod operations;

@@ -7,7 +7,7 @@ use evermint_core::id::{Position, ReplicaId};
 use evermint_core::port::StateView;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
-use evermint_failpoint::{Bug, planted};
+use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::reader::{RECENT, ReadDecision, ReadRefusal, SETTLED, admit};
 use futures::FutureExt as _;
 use tokio::sync::Notify;
@@ -196,7 +196,7 @@ impl ReplicaState {
     /// never sees an older state. Such a reader does not wait for an election, but a replica that was paused or is
     /// behind asks the leader first.
     pub(crate) async fn admit_reader(&self, min_position: Position) -> Result<(), Error> {
-        if planted(Bug::NoReadBarrier) {
+        if has_defect(Defect::NoReadBarrier) {
             return Ok(());
         }
         if self.check_staleness()? > RECENT {

@@ -1,6 +1,7 @@
 //! The configuration of requests to issuers.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use evermint_core::network::IpNetwork;
 use evermint_core::proxy::Proxies;
@@ -38,11 +39,18 @@ pub struct Config {
     pub host_variables: HostVariables,
     /// The commands for the strategy `exec`, by name.
     pub commands: BTreeMap<String, CommandLine>,
+    /// A directory with more commands, each in a file `NAME.json`.
+    pub commands_dir: Option<PathBuf>,
     /// The HTTP proxies on the way to issuers.
     #[serde(skip)]
     pub proxies: Proxies,
+    /// Whether the environment names a proxy that no rule uses. A failed connection then mentions it.
+    #[serde(skip)]
+    pub ignores_proxy_variable: bool,
     /// Additional trusted CA certificates, in PEM.
     pub ca_certificates: Vec<String>,
+    /// The files that `ca_certificates` were read from. New connections follow their changes.
+    pub ca_files: Vec<PathBuf>,
     /// Timeout for DNS, TCP connection and TLS handshake together, in milliseconds.
     pub connect_timeout_ms: u64,
     /// Maximum number of simultaneous requests from this replica to one issuer.
@@ -69,8 +77,11 @@ impl Default for Config {
             host_identity: Vec::new(),
             host_variables: HostVariables::default(),
             commands: BTreeMap::new(),
+            commands_dir: None,
             proxies: Proxies::default(),
+            ignores_proxy_variable: false,
             ca_certificates: Vec::new(),
+            ca_files: Vec::new(),
             connect_timeout_ms: 5_000,
             concurrency: 16,
             requests_per_minute: 6_000,

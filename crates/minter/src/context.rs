@@ -1,6 +1,5 @@
 //! The dependencies of strategies: HTTP transport, token files, commands and clock skews.
 
-use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
@@ -11,7 +10,7 @@ use evermint_core::secret::Secret;
 
 use crate::Error;
 use crate::config::Config;
-use crate::host::command::CommandLine;
+use crate::host::allowed_commands::AllowedCommands;
 use crate::host::token_file::TokenFiles;
 use crate::http::transport::Transport;
 use crate::identity::cluster::ClusterKeys;
@@ -26,8 +25,7 @@ pub struct MintContext {
     pub transport: Transport,
     /// Reads token files.
     pub token_files: TokenFiles,
-    /// The configured commands.
-    pub commands: BTreeMap<String, CommandLine>,
+    pub(crate) commands: AllowedCommands,
     /// Known clock differences to issuers.
     pub skews: Skews,
     pub(crate) host: HostIdentity,
@@ -42,7 +40,7 @@ impl MintContext {
         Ok(Self {
             transport: Transport::new(config)?,
             token_files: TokenFiles::new(config.token_file_dirs.clone()),
-            commands: config.commands.clone(),
+            commands: AllowedCommands::new(config),
             skews: Skews::default(),
             host: HostIdentity::new(config),
             cluster_keys: OnceLock::new(),

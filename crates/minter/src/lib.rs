@@ -28,6 +28,7 @@ pub use config::Config;
 pub use context::{Attempt, MintContext, Setup};
 pub use evermint_core::network::IpNetwork;
 pub use host::allowed_workspaces::{AllowedWorkspace, TokenDirectory};
+pub use host::cloud_tool::CloudTool;
 pub use host::command::CommandLine;
 pub use host::token_file::TokenFiles;
 pub use http::endpoint::{EndpointPattern, EndpointRefused};
@@ -36,7 +37,6 @@ pub use http::form::EncodedForm;
 pub use http::kubernetes::KubernetesApi;
 pub use http::transport::{ANSWER_MAX, IssuerRequest, IssuerResponse, NoAnswer, Transport};
 pub use http::web::WebClient;
-pub use http::webhook::{NotDelivered, WebhookClient, WebhookMessage};
 pub use identity::cluster::{ClusterKey, ClusterKeys};
 pub use identity::host::{HostRequest, HostVariables};
 pub use login::browser::BrowserLogin;
@@ -54,6 +54,7 @@ pub use minter::HttpMinter;
 pub use narrow::check_narrowing;
 pub use oauth::revocation::RevocationOutcome;
 pub use oauth::skew::{Skew, Skews};
+pub use strategy::exec::{TokenOwner, TriedCommand, try_command};
 pub use strategy::{CredentialRefresher, Outputs, refresher};
 
 /// The configuration is wrong.

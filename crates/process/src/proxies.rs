@@ -61,9 +61,14 @@ pub fn of_environment() -> Proxies {
     Proxies::new(&rule, None, variable).unwrap_or_default()
 }
 
+/// Whether the environment names a proxy that no rule uses.
+pub fn is_ignored(rules: &[ProxyRule]) -> bool {
+    is_set() && rules.is_empty()
+}
+
 /// A warning if the environment names a proxy that no rule uses.
 pub fn unused(rules: &[ProxyRule], setting: &str) -> Option<String> {
-    (is_set() && rules.is_empty()).then(|| {
+    is_ignored(rules).then(|| {
         format!(
             "HTTPS_PROXY is set but not used; set {setting} to `environment` to use it, or to \
              `*=direct`"

@@ -26,7 +26,7 @@ mod raft;
 mod restore;
 mod status;
 mod storage;
-#[cfg(feature = "test-faults")]
+#[cfg(feature = "testing")]
 pub mod testing;
 mod time;
 
@@ -41,7 +41,7 @@ pub use restore::backup::{BackupError, backup, read_backup};
 pub use restore::migration::{Migrated, migrate};
 pub use restore::new_cluster::{Recovered, Survivor, init, restore};
 pub use status::{LogStatus, RaftRole, Status};
-pub use storage::durable::{Damage, SyncPolicy};
+pub use storage::durable::Damage;
 pub use storage::format::check_format;
 pub use storage::inspect::{Inspection, inspect};
 pub use storage::probe::DiskSpace;

@@ -20,7 +20,7 @@ use crate::error::Error;
 use crate::raft::stored::{EncodedBatch, StoredLogId};
 use crate::raft::{Entry, LogId, Vote};
 use crate::storage::disk::DataDir;
-use crate::storage::durable::{Hold, SyncPolicy};
+use crate::storage::durable::Hold;
 use crate::storage::log::LogStore;
 use crate::storage::machine::Machine;
 use crate::time::clock::{SharedClock, SystemClock};
@@ -64,14 +64,14 @@ impl BareStore {
     ///
     /// # Errors
     /// As [`Node::start`](crate::Node::start).
-    pub async fn open(dir: &Path, policy: SyncPolicy) -> Result<Self, Error> {
+    pub async fn open(dir: &Path) -> Result<Self, Error> {
         let clock = SharedClock::new(Arc::new(SystemClock));
         let DataDir {
             mut log,
             mut machine,
             hold,
             ..
-        } = DataDir::open_blocking(dir, 1 << 20, policy, clock)?;
+        } = DataDir::open_blocking(dir, 1 << 20, clock)?;
         log.reader
             .for_each(machine.next_index(), u64::MAX, |entries| {
                 machine.try_apply(entries).map(drop)

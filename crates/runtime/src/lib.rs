@@ -9,7 +9,7 @@ use std::{io, thread};
 
 #[cfg(feature = "simulation")]
 pub use simulator::install;
-pub use simulator::{Defect, Simulator, has_defect, simulator};
+pub use simulator::{Simulator, simulator};
 use tokio::task::JoinHandle;
 
 /// Runs a long computation outside of the threads that handle requests.

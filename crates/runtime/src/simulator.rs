@@ -16,30 +16,6 @@ pub trait Simulator: Sync {
 
     /// Completes when the disk would have finished an operation that starts now.
     fn disk_latency(&self) -> BoxFuture<'static, ()>;
-
-    /// Whether the replica should behave as if it had this defect.
-    fn has_defect(&self, defect: Defect) -> bool;
-}
-
-/// A deliberate defect. Most of them disable a safeguard, to prove that the simulation finds the fault that it prevents.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Defect {
-    /// A replica compares its history only with the members that its own disk lists.
-    IgnoresConfiguredPeers,
-    /// A replica follows a leader whose history conflicts with its own.
-    FollowsAnyHistory,
-    /// One replica with another history or state is enough to stop a replica.
-    StopsWithoutMajority,
-    /// A replica counts as healthy as long as it sends heartbeats.
-    HeartbeatsAreHealth,
-    /// A replica applies a log entry differently from the others.
-    MisappliesEntry,
-    /// The only voter spends single-use tokens immediately after a restart, and ignores replicas that it does not know.
-    IgnoresCallers,
-    /// A new leader gives each open ticket its whole lifetime again.
-    RestartsTicketTimers,
-    /// The leader does not record jumps of the cluster clock.
-    TrustsClockJumps,
 }
 
 #[cfg(feature = "simulation")]
@@ -58,10 +34,4 @@ pub fn simulator() -> Option<&'static dyn Simulator> {
     return SIMULATOR.get().copied();
     #[cfg(not(feature = "simulation"))]
     None
-}
-
-/// Whether a simulator has planted this defect.
-#[inline]
-pub fn has_defect(defect: Defect) -> bool {
-    simulator().is_some_and(|simulator| simulator.has_defect(defect))
 }

@@ -42,7 +42,8 @@ pub async fn read_backup(path: &Path, keyring: &Arc<Keyring>) -> Result<State> {
         keyring.follow(&state)?;
         Ok(state)
     });
-    reading.await?.with_context(|| path.display().to_string())
+    let read = reading.await?;
+    read.with_context(|| format!("cannot read {}", path.display()))
 }
 
 /// Creates the configured data directory as a new cluster with the state of a backup. Writes nothing unless the

@@ -1,10 +1,9 @@
 //! Controls the failpoints of replicas from outside: a replica of the test build (`evermint-failpoints`)
 //! kills itself, stops or fails at a given line.
 
+use evermint_failpoint::{DIRECTORY, Defect, FailpointAction, HIT, PLANTED, Point};
 use std::path::PathBuf;
 use std::{fs, io};
-
-use evermint_failpoint::{Bug, DIRECTORY, FailpointAction, HIT, PLANTED, Point};
 
 use crate::history::Place;
 use crate::world::World;
@@ -26,7 +25,7 @@ pub fn install(world: &World) -> io::Result<()> {
 }
 
 /// Activates a planted defect in the replicas of a world, from their next start on.
-pub fn plant(world: &World, bug: Bug) {
+pub fn plant(world: &World, bug: Defect) {
     for place in &world.places {
         place.env(PLANTED, Some(bug.name()));
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use evermint_failpoint::Bug;
+use evermint_failpoint::Defect;
 use evermint_harness::say;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -111,7 +111,7 @@ pub async fn partial(settings: Settings, net: Network) -> Vec<String> {
 pub async fn directed(
     settings: Settings,
     net: Network,
-    bug: Option<Bug>,
+    bug: Option<Defect>,
     script: impl AsyncFn(Arc<World>) -> Result<(), String>,
 ) -> Vec<String> {
     let prepare = async |world: &Arc<World>| {

@@ -1,31 +1,33 @@
 //! The guarantees that a run checks.
 //!
-//! Random faults also produce cases that no system can survive, such as the loss of the only voter's disk.
-//! docs/guarantees.md lists them. Once such a case has occurred, the history may fork, and the checks of G2, G4, G5, G15 and
-//! of liveness are suspended. These checks always apply:
+//! A few failures are [excused](crate::excuses), because no system could prevent them. Nothing excuses these checks:
 //!
 //! - Each state satisfies the [invariants](invariant) of the state machine, and nothing panics.
 //! - *Last copy:* repair never discards the last copy of an acknowledged write.
 //! - *Majority:* a minority never stops a healthy majority.
+//! - *Journal:* an intact journal knows every request that was sent, and every response whose commit was proposed.
+//! - G26: a wrong clock deletes neither a sandbox nor an audit record.
 //! - A running replica exits only for a documented reason, which a full disk is not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 
-use evermint_core::credential::TicketEnd;
 use evermint_core::id::{Position, ProviderId, ReplicaId};
 use evermint_core::invariant;
 use evermint_core::lineage::History;
-use evermint_core::port::{Clock as _, StateView as _};
+use evermint_core::port::StateView as _;
 use evermint_core::state::State;
+use evermint_core::time::UnixMs;
 use evermint_replica::{Inspection, Node};
 
 use crate::disk::Crash;
+use crate::excuses::{Excuses, Loss};
 use crate::faults::Fault;
-use crate::host::{SimulatedClock, note, now};
+use crate::host::{note, now, real_time};
 use crate::issuer::TOKEN_LIFETIME_MS;
 use crate::process::Exit;
+use crate::workload::SANDBOX;
 use crate::world::{FAULTS_END_MS, Machine, World};
 
 /// The interval of the expensive checks. Within it, a healthy replica records on its disk what it has applied.
@@ -36,6 +38,9 @@ const SETTLE_MS: u64 = 8_000;
 
 /// G14: the longest pause of writes, and the time within which a failed replica loses its shards.
 const PROGRESS_BOUND_MS: u64 = 10_000;
+
+/// How far the date of a healthy replica may be from real time.
+const DATE_ERROR_MAX_MS: u64 = 3_000;
 
 static FIRST_PANIC: OnceLock<String> = OnceLock::new();
 
@@ -53,34 +58,29 @@ pub fn violated(promise: &str, details: impl Display) -> ! {
     panic!("{promise} is violated");
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Loss {
-    /// The disk is damaged or empty, which the replica can see.
-    Detectable,
-    /// The disk is intact but older, which only other replicas can tell.
-    Silent,
-}
-
 /// What the checks know about one machine.
 #[derive(Default)]
 pub struct Evidence {
     pub is_clone: bool,
     /// Set from a loss of data until the cluster has made up for it, with the newest position at that time.
-    loss: Option<(Loss, Position)>,
+    pub loss: Option<(Loss, Position)>,
+    /// The time of the most recent loss of data.
+    pub lost_data_at: Option<u64>,
+    /// For how long other replicas have been able to call its current process.
+    pub called_for_ms: u64,
     /// The id, the state and the voters of its most recent process.
-    replica: Option<ReplicaId>,
-    state: Arc<State>,
-    voters: Vec<ReplicaId>,
+    pub replica: Option<ReplicaId>,
+    pub state: Arc<State>,
+    pub voters: Vec<ReplicaId>,
     /// The state at the last sample, if the replica has been healthy since.
     sampled: Option<Arc<State>>,
     /// The writes that its disk has, and knows to be committed.
-    held: BTreeSet<ProviderId>,
+    pub held: BTreeSet<ProviderId>,
 }
 
 #[derive(Default)]
 pub struct Checks {
-    /// The first fault that the guarantees do not cover.
-    excuse: Option<&'static str>,
+    pub excuses: Excuses,
     /// The first state that was seen at each position.
     states: BTreeMap<Position, Arc<State>>,
     /// The end of the last fault, other than a blocked issuer.
@@ -94,24 +94,13 @@ impl Checks {
         self.disturbed_until = self.disturbed_until.max(until);
     }
 
-    pub fn needs_operator(&self) -> bool {
-        self.excuse.is_some()
-    }
-
-    fn excuse(&mut self, reason: &'static str) {
-        if self.excuse.is_none() {
-            note(format!("beyond the guarantees: {reason}"));
-            self.excuse = Some(reason);
-        }
-    }
-
-    fn violated_unless_excused(&self, promise: &str, details: impl Display) {
-        if self.excuse.is_none() {
+    fn violated_unless_fork_is_excused(&mut self, promise: &'static str, details: impl Display) {
+        if !self.excuses.excuse_fork(promise) {
             violated(promise, details);
         }
     }
 
-    fn newest(&self) -> Arc<State> {
+    pub fn newest(&self) -> Arc<State> {
         self.states
             .values()
             .next_back()
@@ -128,8 +117,8 @@ fn is_corrupt(state: &State) -> bool {
 impl World {
     pub fn summary(&self) -> String {
         let writes = self.observed.lock().unwrap().acknowledged.len();
-        let mints = self.deployment.issuers.lock().committed.len();
-        let scope = self.checks.excuse.unwrap_or("all checks applied");
+        let mints = self.deployment.issuers.lock().requests.len();
+        let scope = self.checks.excuses.summary();
         let digest = self.checks.digest ^ self.checks.newest().hash();
         format!("{writes} writes, {mints} mints, digest {digest:016x}; {scope}")
     }
@@ -144,11 +133,9 @@ impl World {
             self.check_state(index);
             self.track_disk(index);
         }
-        for (promise, details) in self.deployment.issuers.lock().complaints.drain(..) {
-            self.checks.violated_unless_excused(promise, details);
-        }
+        self.check_requests();
         for details in self.observed.lock().unwrap().stale_reads.drain(..) {
-            self.checks.violated_unless_excused("G4", details);
+            self.checks.violated_unless_fork_is_excused("G4", details);
         }
         if now().is_multiple_of(SAMPLE_INTERVAL_MS) {
             self.check_failover();
@@ -171,8 +158,10 @@ impl World {
         machine.evidence.voters = node.status_without_disk().voters;
         self.checks.digest = self.checks.digest.rotate_left(7) ^ (now() << 16) ^ position.0;
         if machine.evidence.is_clone {
-            self.checks
-                .violated_unless_excused("G11", format!("the clone on m{index} has started"));
+            self.checks.violated_unless_fork_is_excused(
+                "G11",
+                format!("the clone on m{index} has started"),
+            );
         }
 
         if let Some(first) = self.checks.states.get(&position) {
@@ -180,7 +169,7 @@ impl World {
                 && !is_corrupt(&state)
                 && (first.meta != state.meta || first.credentials != state.credentials)
             {
-                self.checks.violated_unless_excused(
+                self.checks.violated_unless_fork_is_excused(
                     "G15",
                     format!("m{index} has another state at position {position}"),
                 );
@@ -189,94 +178,43 @@ impl World {
         }
 
         let mut result = invariant::check(&state);
-        if before.meta.position.0 + 1 == position.0 && !self.checks.needs_operator() {
+        let is_next_step = before.meta.position.0 + 1 == position.0
+            && !History::of(&before).conflicts_with(&History::of(&state));
+        if is_next_step {
             result = result.and_then(|()| invariant::check_step(&before, &state));
         }
         if let Err(violation) = result {
             violated("invariant", violation);
         }
 
-        let settled = state
-            .credentials
-            .values()
-            .filter_map(|credential| credential.settled.as_ref());
-        let committed = settled.filter(|settled| matches!(settled.end, TicketEnd::Committed(_)));
-        self.deployment
-            .issuers
-            .lock()
-            .committed
-            .extend(committed.map(|settled| settled.ticket));
+        self.check_settled_tickets(&state);
+        self.check_nothing_is_deleted(&state);
         self.checks.states.insert(position, state);
     }
 
-    /// Records that a machine's disk has lost data, and decides whether the cluster can be expected to survive that.
-    pub fn note_loss(&mut self, index: usize, loss: Loss) {
-        let newest = self.checks.newest().meta.position;
-        let evidence = &mut self.machines[index].evidence;
-        let was_silent = matches!(evidence.loss, Some((Loss::Silent, _)));
-        evidence.loss = Some((if was_silent { Loss::Silent } else { loss }, newest));
-        evidence.held.clear();
-        evidence.is_clone = false;
-        if !self.survives_loss_of(index) {
-            self.checks.excuse("half of the voters have lost data");
+    /// G26: the sandbox and the audit records are all younger than their limits, whatever the clocks say.
+    fn check_nothing_is_deleted(&self, state: &State) {
+        let has_had_sandbox = self.checks.states.values().any(|earlier| {
+            earlier.sandboxes.contains_key(&SANDBOX) && earlier.meta.position < state.meta.position
+        });
+        // A cluster that starts again from empty disks has no providers either.
+        let is_same_cluster = state.providers.contains_key(&ProviderId(0));
+        if has_had_sandbox && is_same_cluster && !state.sandboxes.contains_key(&SANDBOX) {
+            violated("G26", "the sandbox was deleted");
+        }
+        if state.meta.audit_anchor.number > 0 || state.meta.routine_anchor.number > 0 {
+            violated("G26", "audit records were deleted");
         }
     }
 
-    /// Whether a majority of the voters has all of its data even if this machine has not.
-    pub fn survives_loss_of(&self, index: usize) -> bool {
-        let is_lost =
-            |machine: &&Machine| machine.host.index == index || machine.evidence.loss.is_some();
-        let voter_counts = self
+    /// The cluster time of the running replica that is furthest behind.
+    fn cluster_time(&self) -> UnixMs {
+        let times = self
             .machines
             .iter()
-            .map(|machine| machine.evidence.voters.len());
-        let voters = voter_counts.filter(|count| *count > 0).min().unwrap_or(1);
-        let lost_machines = self.machines.iter().filter(is_lost).count();
-        2 * lost_machines.max(self.voters_missing_without(index)) < voters
-    }
-
-    /// Counts the current voters that no other machine holds. A voter outlives its machine if that is restored to an
-    /// earlier, removed replica and then taken out of use.
-    fn voters_missing_without(&self, index: usize) -> usize {
-        let is_missing = |voter: &&ReplicaId| {
-            self.machines.iter().all(|machine| {
-                machine.host.index == index || machine.evidence.replica != Some(**voter)
-            })
-        };
-        self.machines
-            .iter()
-            .map(|machine| &machine.evidence)
-            .max_by_key(|evidence| evidence.state.meta.position)
-            .map_or(0, |newest| newest.voters.iter().filter(is_missing).count())
-    }
-
-    /// A restored disk and a clone are recognized only if the other replicas respond when they start.
-    fn watch_witnesses(&mut self, index: usize) {
-        let machine = &self.machines[index];
-        let needs_witness =
-            machine.evidence.is_clone || matches!(machine.evidence.loss, Some((Loss::Silent, _)));
-        let is_starting = machine.process.is_some() && machine.node().is_none();
-        if !needs_witness || !is_starting {
-            return;
-        }
-
-        let responds = |other: &Machine| {
-            other.node().is_some()
-                && now() >= other.paused_until
-                && !other.host.sockets.inbound.blocks()
-                && !self.network.is_cut(index, other.host.index)
-        };
-        let mut others = self
-            .machines
-            .iter()
-            .filter(|other| other.host.index != index && other.evidence.replica.is_some());
-        if now() < machine.paused_until
-            || machine.host.sockets.outbound.blocks()
-            || !others.all(responds)
-        {
-            self.checks
-                .excuse("a copy of a disk has started without reaching all other replicas");
-        }
+            .filter_map(Machine::node)
+            .map(|node| node.now());
+        times.min().unwrap_or_default().max(real_time())
     }
 
     fn track_disk(&mut self, index: usize) {
@@ -331,12 +269,15 @@ impl World {
             Exit::Damaged => violated("G4", details),
             // A first start, and the repair of a log, have to create files.
             Exit::Other(_)
-                if machine.started_at < machine.full_until && machine.node().is_none() => {}
+                if machine.started_at < machine.host.lock().disk.full_until
+                    && machine.node().is_none() => {}
             Exit::Other(_) => violated("G14", details),
-            Exit::Cloned | Exit::SetBack => self.checks.violated_unless_excused("G11", details),
+            Exit::Cloned | Exit::SetBack => {
+                self.checks.violated_unless_fork_is_excused("G11", details)
+            }
             Exit::Forked => {
                 self.check_is_minority(index);
-                self.checks.violated_unless_excused("G4", details);
+                self.checks.violated_unless_fork_is_excused("G4", details);
             }
             Exit::Differs => self.check_is_minority(index),
         }
@@ -415,7 +356,7 @@ impl World {
                 || credential
                     .value
                     .iter()
-                    .any(|value| value.is_expired(SimulatedClock.read().wall))
+                    .any(|value| value.is_expired(real_time()))
             {
                 violated(
                     "G14",
@@ -430,13 +371,14 @@ impl World {
     }
 
     /// While the cluster is otherwise healthy, no token expires if one replica reaches its issuer.
-    fn check_failover(&self) {
+    fn check_failover(&mut self) {
         let due_at = now().saturating_sub(TOKEN_LIFETIME_MS / 2);
         if due_at < self.checks.disturbed_until + SETTLE_MS {
             return;
         }
 
         let state = self.checks.newest();
+        let cluster_time = self.cluster_time();
         let issuers = self.deployment.issuers.lock();
         for credential in state.credentials.values() {
             let refresh = credential.refresh.as_ref().unwrap();
@@ -453,24 +395,27 @@ impl World {
             let is_expired = credential
                 .value
                 .iter()
-                .all(|value| value.is_expired(SimulatedClock.read().wall));
+                .all(|value| value.is_expired(cluster_time));
             // The retry of a mint in doubt deliberately waits until the token is about to expire.
             if is_expired
                 && refresh.lost.is_none()
                 && !refresh.health.is_final
+                && refresh.refused_since().is_none()
                 && self.machines.iter().any(can_mint)
             {
                 let details = format!(
                     "the token of grant {} has expired: {}",
                     credential.id.provider.0, refresh.health.cause
                 );
-                self.checks.violated_unless_excused("failover", details);
+                if !self.checks.excuses.excuse_outage("failover") {
+                    violated("failover", details);
+                }
             }
         }
     }
 
     /// Returns what still keeps the cluster from being healthy after the faults.
-    pub fn check_recovered(&self) -> Result<(), String> {
+    pub fn check_recovered(&mut self) -> Result<(), String> {
         let acknowledged = self.observed.lock().unwrap().acknowledged.clone();
         let Some(fresh_write) = acknowledged
             .range(ProviderId(FAULTS_END_MS.into())..)
@@ -493,7 +438,20 @@ impl World {
             .find(|id| !newest.providers.contains_key(*id))
         {
             self.checks
-                .violated_unless_excused("G4", format!("the write at {} is lost", lost.0));
+                .violated_unless_fork_is_excused("G4", format!("the write at {} is lost", lost.0));
+        }
+
+        // Whatever wrong clocks have denied works again on every replica.
+        for node in self.machines.iter().filter_map(Machine::node) {
+            let state = node.state();
+            let date_error_ms = state.date(node.now()).0.abs_diff(real_time().0);
+            let is_denied = state.sandboxes.values().any(|s| s.is_expired(node.now()));
+            if date_error_ms > DATE_ERROR_MAX_MS || is_denied {
+                let replica = node.identity().0;
+                return Err(format!(
+                    "the date of replica {replica} is off by {date_error_ms} ms; its sandbox is denied: {is_denied}"
+                ));
+            }
         }
 
         let issuers = self.deployment.issuers.lock();

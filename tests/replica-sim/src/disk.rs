@@ -12,6 +12,8 @@ use rand::Rng as _;
 use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom as _;
 
+use crate::host::now;
+
 /// The directory of sled. Its own threads write there at times that no seed controls, so no crash leaves anything of it.
 const SLED: &str = "raft";
 
@@ -41,7 +43,9 @@ type Listing = BTreeMap<OsString, (u64, bool)>;
 
 pub struct Disk {
     pub root: PathBuf,
-    pub is_full: bool,
+    pub full_until: u64,
+    /// A planted defect: syncs of the mint journal have no effect.
+    pub ignores_journal_syncs: bool,
     /// A crash that happens after this many more file operations.
     pub fuse: Option<(u32, Crash)>,
     /// What that crash has left. From then on, nothing that the process does has an effect.
@@ -57,7 +61,8 @@ impl Disk {
         fs::create_dir(&root).unwrap();
         Self {
             root,
-            is_full: false,
+            full_until: 0,
+            ignores_journal_syncs: false,
             fuse: None,
             wreck: None,
             synced_files: BTreeMap::new(),
@@ -83,11 +88,13 @@ impl Disk {
         match operation {
             // The simulation cannot change what `statvfs` reports, so the replica's probe fails in its place.
             FileOperation::Write { end } => {
-                !self.is_full
+                now() >= self.full_until
                     || (end <= open_file.metadata().unwrap().len() && !path.ends_with("probe"))
             }
             FileOperation::Sync => {
-                self.sync(&open_file);
+                if !(self.ignores_journal_syncs && path.starts_with(self.root.join("journal"))) {
+                    self.sync(&open_file);
+                }
                 true
             }
         }

@@ -1,16 +1,23 @@
 //! The faults. Each one strikes at a random time and place, and they overlap freely.
 
+use evermint_core::id::ProviderId;
+use evermint_core::mint::FailureClass;
 use evermint_core::port::StateView as _;
+use evermint_core::strategy::ReplayPolicy;
 use rand::Rng as _;
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 
-use crate::checks::Loss;
 use crate::disk::{Crash, Image};
-use crate::host::{note, now};
+use crate::excuses::Loss;
+use crate::host::{DAY_MS, note, now};
 use crate::issuer::ISSUERS;
 use crate::network::Cut;
+use crate::workload::CREDENTIALS;
 use crate::world::{FAULTS_END_MS, World};
+
+/// The errors of wrong clocks: 50 minutes, two hours, a day, and more than the age up to which audit records are kept.
+const CLOCK_ERRORS_MS: [u64; 4] = [3_000_000, 7_200_000, DAY_MS, 400 * DAY_MS];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
@@ -37,6 +44,16 @@ pub enum Fault {
     Membership,
     /// One replica cannot reach one issuer.
     BlockedIssuer,
+    /// An issuer refuses valid material for a while.
+    Refusal,
+    /// The wall clock of one machine is ahead or behind for a while.
+    WrongClock,
+    /// The wall clocks of all machines are ahead for a while.
+    AllClocksAhead,
+    /// A machine resumes with a wrong hardware clock: its wall clock and its boot time jump. NTP corrects only the wall clock.
+    WrongResume,
+    /// The power fails on the next machine that is about to commit a new refresh token.
+    PowerCutInMint,
 }
 
 impl Fault {
@@ -67,6 +84,13 @@ impl Fault {
         Self::BlockedIssuer,
         Self::BlockedIssuer,
         Self::BlockedIssuer,
+        Self::Refusal,
+        Self::Refusal,
+        Self::WrongClock,
+        Self::WrongClock,
+        Self::AllClocksAhead,
+        Self::WrongResume,
+        Self::PowerCutInMint,
     ];
 
     /// The partial failures that a healthy majority has to work around, however long they last (G14).
@@ -121,7 +145,7 @@ impl World {
 
     pub fn inject(&mut self, fault: Fault, index: usize, until: u64) {
         note(format!("{fault:?} at m{index} until {until}"));
-        if fault != Fault::BlockedIssuer {
+        if !matches!(fault, Fault::BlockedIssuer | Fault::Refusal) {
             self.checks.disturb_until(until);
         }
 
@@ -150,10 +174,10 @@ impl World {
             }
             Fault::Pause => machine.paused_until = until,
             Fault::Partition => self.partition(index, until),
-            Fault::FullDisk => machine.full_until = until,
+            Fault::FullDisk => machine.host.lock().disk.full_until = until,
             Fault::AllDisksFull => {
-                for machine in &mut self.machines {
-                    machine.full_until = until;
+                for machine in &self.machines {
+                    machine.host.lock().disk.full_until = until;
                 }
             }
             Fault::HungDisk => {
@@ -180,7 +204,70 @@ impl World {
                     .blocked
                     .insert((index, issuer), until);
             }
+            Fault::Refusal => self.refuse_valid_material(until),
+            Fault::WrongClock | Fault::AllClocksAhead | Fault::WrongResume => {
+                self.set_clocks_wrong(fault, index, until);
+            }
+            Fault::PowerCutInMint => self.cuts_power_in_mint = true,
         }
+    }
+
+    fn refuse_valid_material(&mut self, until: u64) {
+        let grant = self.rng.random_range(0..CREDENTIALS.len());
+
+        // After `invalid_grant`, a single-use token may be spent, and is rightly never sent again.
+        let is_reusable = matches!(CREDENTIALS[grant], None | Some(ReplayPolicy::Safe));
+        let class = if is_reusable && self.rng.random_ratio(3, 4) {
+            FailureClass::GrantRefused
+        } else {
+            FailureClass::ConfigRefused
+        };
+
+        note(format!("grant {grant} is refused: {class:?}"));
+        let mut issuers = self.deployment.issuers.lock();
+        issuers
+            .refusals
+            .insert(ProviderId(grant as u128), (class, until));
+    }
+
+    fn set_clocks_wrong(&mut self, fault: Fault, index: usize, until: u64) {
+        let jump_ms = *CLOCK_ERRORS_MS.choose(&mut self.rng).unwrap();
+        let is_behind = fault == Fault::WrongClock && self.rng.random();
+        let error_ms = jump_ms.cast_signed() * if is_behind { -1 } else { 1 };
+        note(format!("the error is {error_ms} ms"));
+
+        for machine in &self.machines {
+            if fault == Fault::AllClocksAhead || machine.host.index == index {
+                machine.host.lock().wall_error = (error_ms, until);
+            }
+        }
+        if fault == Fault::WrongResume {
+            self.machines[index].host.lock().boot_jump_ms += jump_ms;
+        }
+
+        // A jump makes a refusal look old, and only a reader shortens the long pause that follows.
+        self.has_readers = true;
+    }
+
+    /// Carries out [`Fault::PowerCutInMint`] if a machine has proposed a commit in this tick.
+    pub fn cut_power_in_mint(&mut self) {
+        if !self.cuts_power_in_mint || now() >= FAULTS_END_MS {
+            return;
+        }
+
+        let issuers = self.deployment.issuers.lock();
+        let mut requests = issuers.requests.values();
+        let committing = requests.find(|r| r.has_rotated && r.journalled_at == Some(now()));
+        let Some(index) = committing.map(|request| request.machine) else {
+            return;
+        };
+        drop(issuers);
+
+        note(format!("the power fails on m{index}"));
+        self.cuts_power_in_mint = false;
+        self.stop(index, Crash::PowerCut);
+        let at = self.some_time_within(9_000);
+        self.restart_at(index, at);
     }
 
     fn some_time_within(&mut self, span_ms: u64) -> u64 {
@@ -226,12 +313,18 @@ impl World {
 
     fn restore_disk(&mut self, index: usize, until: u64) {
         let snapshots = &self.machines[index].snapshots;
-        let Some((number, image)) = snapshots.iter().enumerate().choose(&mut self.rng) else {
-            return;
-        };
+        if let Some(number) = (0..snapshots.len()).choose(&mut self.rng) {
+            self.restore_snapshot(index, number, until);
+        }
+    }
 
+    /// Returns a machine to one of its snapshots, with the settings that it had then.
+    pub fn restore_snapshot(&mut self, index: usize, number: usize, until: u64) {
         note(format!("m{index} gets its snapshot {number}"));
-        self.overwrite_disk(index, &image.clone(), Loss::Silent);
+        let snapshot = self.machines[index].snapshots[number].clone();
+
+        self.overwrite_disk(index, &snapshot.disk, Loss::Silent);
+        self.machines[index].lists_peers = snapshot.lists_peers;
         self.restart_at(index, until);
     }
 
@@ -251,6 +344,7 @@ impl World {
     pub fn replace_disk(&mut self, index: usize) {
         self.overwrite_disk(index, &Image::default(), Loss::Detectable);
         self.machines[index].snapshots.clear();
+        self.machines[index].lists_peers = true;
     }
 
     fn overwrite_disk(&mut self, index: usize, image: &Image, loss: Loss) {

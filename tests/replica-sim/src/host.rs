@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use evermint_core::port::Clock;
 use evermint_core::time::{Clocks, MonoMs, UnixMs};
-use evermint_runtime::{Defect, Simulator};
+use evermint_failpoint::Defect;
+use evermint_runtime::Simulator;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use tokio::io::DuplexStream;
@@ -21,6 +22,8 @@ use crate::network::Sockets;
 /// The simulation advances in steps of this many milliseconds.
 pub const TICK_MS: u64 = 10;
 
+pub const DAY_MS: u64 = 86_400_000;
+
 const SLOW_DISK_MS: u64 = 400;
 
 /// Milliseconds since the start of the run.
@@ -32,6 +35,11 @@ thread_local! {
 
 pub fn now() -> u64 {
     NOW.load(Ordering::Relaxed)
+}
+
+/// What a correct wall clock shows.
+pub fn real_time() -> UnixMs {
+    UnixMs(1_700_000_000_000 + now())
 }
 
 pub fn advance() {
@@ -60,6 +68,10 @@ pub struct HostState {
     pub disk_latency_ms: u64,
     pub disk_hangs_until: u64,
     pub disk_crawls_until: u64,
+    /// How far the wall clock is wrong, and until when.
+    pub wall_error: (i64, u64),
+    /// How far boot time has jumped ahead of the monotonic clock.
+    pub boot_jump_ms: u64,
     /// Whether the replica applies its next entry wrongly, as after a memory error.
     pub misapplies_next_entry: bool,
     /// Whether that has happened since the process started.
@@ -73,6 +85,8 @@ impl Host {
             disk_latency_ms,
             disk_hangs_until: 0,
             disk_crawls_until: 0,
+            wall_error: (0, 0),
+            boot_jump_ms: 0,
             misapplies_next_entry: false,
             has_misapplied: false,
         };
@@ -92,6 +106,17 @@ impl Host {
         self.lock().disk.wreck.is_some()
     }
 
+    /// Whether the disk has been fast and had free space since `since`.
+    pub fn has_had_healthy_disk(&self, since: u64) -> bool {
+        let state = self.lock();
+        let disk_trouble = [
+            state.disk_hangs_until,
+            state.disk_crawls_until,
+            state.disk.full_until,
+        ];
+        disk_trouble.into_iter().all(|until| until <= since)
+    }
+
     /// Runs code of this host's process.
     pub fn enter(&'static self, code: impl FnOnce()) {
         RUNNING.set(Some(self));
@@ -100,24 +125,27 @@ impl Host {
     }
 }
 
-/// The clocks of all hosts. Wrong clocks are the subject of `tests/sim`.
-pub struct SimulatedClock;
+/// The clocks of one host.
+pub struct HostClock(pub &'static Host);
 
-impl Clock for SimulatedClock {
+impl Clock for HostClock {
     fn read(&self) -> Clocks {
-        let since_boot = MonoMs(1_000_000 + now());
+        let host = self.0.lock();
+        let (error_ms, wrong_until) = host.wall_error;
+        let error_ms = if now() < wrong_until { error_ms } else { 0 };
+
+        // The hosts were started on different days, so their monotonic clocks cannot be compared.
+        let uptime_ms = (1 + self.0.index as u64) * DAY_MS + now();
         Clocks {
-            mono: since_boot,
-            boot: since_boot,
-            wall: UnixMs(1_700_000_000_000 + now()),
+            mono: MonoMs(uptime_ms),
+            boot: MonoMs(uptime_ms + host.boot_jump_ms),
+            wall: UnixMs(real_time().0.saturating_add_signed(error_ms)),
         }
     }
 }
 
 /// Connects the product's seam to the host that is running.
-pub struct Hosts {
-    pub mutant: Option<Mutant>,
-}
+pub struct Hosts;
 
 impl Simulator for Hosts {
     fn listen(&self) -> BoxStream<'static, DuplexStream> {
@@ -141,16 +169,17 @@ impl Simulator for Hosts {
         });
         Box::pin(sleep(Duration::from_millis(delay)))
     }
+}
 
-    fn has_defect(&self, defect: Defect) -> bool {
-        if defect == Defect::MisappliesEntry {
-            return running().is_some_and(|host| {
-                let mut hardware = host.lock();
-                let misapplies = std::mem::take(&mut hardware.misapplies_next_entry);
-                hardware.has_misapplied |= misapplies;
-                misapplies
-            });
-        }
-        self.mutant == Some(Mutant::Replica(defect))
+/// Whether the replica that is running has this defect.
+pub fn has_defect(mutant: Option<Mutant>, defect: Defect) -> bool {
+    if defect == Defect::MisappliesEntry {
+        return running().is_some_and(|host| {
+            let mut hardware = host.lock();
+            let misapplies = std::mem::take(&mut hardware.misapplies_next_entry);
+            hardware.has_misapplied |= misapplies;
+            misapplies
+        });
     }
+    mutant == Some(Mutant::Replica(defect))
 }

@@ -1,19 +1,22 @@
 //! Strict OAuth issuers, and the client with which a replica calls them in place of the HTTP minter.
 //!
-//! An issuer accepts each refresh token once, and revokes the grant when it sees a used one (RFC 9700, section 4.14.2).
+//! An issuer follows the replay policy of each grant. When it sees a used refresh token that the policy does not allow, it revokes
+//! the grant (RFC 9700, section 4.14.2).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use evermint_core::id::{ProviderId, TicketId};
+use evermint_core::lineage::History;
 use evermint_core::mint::{
     Admission, DueMint, Failure, FailureClass, MintOrder, Minted, RevokeOrder,
 };
 use evermint_core::port::{Minter, StateView as _};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
+use evermint_core::strategy::ReplayPolicy;
 use evermint_replica::Node;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
@@ -37,19 +40,58 @@ pub struct Issuers {
 pub struct IssuerState {
     /// Until when a machine cannot reach an issuer.
     pub blocked: BTreeMap<(usize, &'static str), u64>,
-    /// The mints that some replica has seen committed.
-    pub committed: BTreeSet<TicketId>,
-    /// The guarantees that requests have broken, with the details.
-    pub complaints: Vec<(&'static str, String)>,
+    /// How the issuer refuses the valid material of a grant, and until when.
+    pub refusals: BTreeMap<ProviderId, (FailureClass, u64)>,
+    /// All requests that have arrived.
+    pub requests: BTreeMap<TicketId, Request>,
+    /// The requests that may have broken a guarantee, and have not been judged yet.
+    pub complaints: Vec<Complaint>,
     pub grants: BTreeMap<ProviderId, Grant>,
+}
+
+/// One request to an issuer, and what became of it.
+pub struct Request {
+    pub grant: ProviderId,
+    pub machine: usize,
+    pub sent_at: u64,
+    /// The history that its sender had applied.
+    pub history: History,
+    /// Whether the sender knew that an earlier mint of the grant was lost.
+    pub is_announced_retry: bool,
+    /// Whether the issuer has returned a new refresh token.
+    pub has_rotated: bool,
+    /// When the sender first proposed to commit the response, if its disk was healthy until then.
+    pub journalled_at: Option<u64>,
+    /// The history in which the response was first seen committed.
+    pub committed_in: Option<History>,
+}
+
+/// Two requests for one grant that do not go together.
+pub struct Complaint {
+    pub kind: ComplaintKind,
+    pub earlier: TicketId,
+    pub later: TicketId,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum ComplaintKind {
+    Overlap,
+    /// Both have sent the same refresh token.
+    SpentToken,
 }
 
 #[derive(Default)]
 pub struct Grant {
-    /// The refresh tokens are 0, 1, 2 and so on. This lists the mint that used each.
-    spent_by: Vec<TicketId>,
-    busy_until: u64,
+    /// The refresh tokens are 0, 1, 2 and so on. This lists the uses of each.
+    uses: Vec<TokenUse>,
+    /// The newest request, and the time of its response.
+    newest: Option<(TicketId, u64)>,
     pub is_revoked: bool,
+}
+
+struct TokenUse {
+    first_at: u64,
+    last_by: TicketId,
 }
 
 impl Issuers {
@@ -66,62 +108,101 @@ impl Issuers {
 }
 
 impl IssuerState {
-    /// Handles a request that takes `duration_ms`. `is_announced` says whether the cluster knows that a mint was lost.
+    /// Handles a request that takes `duration_ms`.
     fn handle(
         &mut self,
         order: &MintOrder,
+        mut request: Request,
         duration_ms: u64,
-        is_announced: bool,
     ) -> Result<Minted, Failure> {
-        let provider = order.credential.provider;
-        let grant = self.grants.entry(provider).or_default();
-        if now() < grant.busy_until {
-            self.complaints.push((
-                "G2",
-                format!("two requests for grant {} overlap", provider.0),
-            ));
+        let grant = self.grants.entry(request.grant).or_default();
+        let previous = grant.newest.replace((order.ticket, now() + duration_ms));
+        if let Some((earlier, busy_until)) = previous
+            && now() < busy_until
+        {
+            self.complain(ComplaintKind::Overlap, earlier, order.ticket);
         }
 
         // The first tokens have different lifetimes, so that the credentials do not always become due together.
-        let is_first = grant.busy_until == 0;
-        let offset_ms = if is_first {
-            rand::random_range(0..TOKEN_LIFETIME_MS / 3)
-        } else {
-            0
+        let extra_ms = match previous {
+            None => rand::random_range(0..TOKEN_LIFETIME_MS / 3),
+            Some(_) => 0,
         };
-        grant.busy_until = now() + duration_ms;
+        let lifetime = Duration::from_millis(TOKEN_LIFETIME_MS + extra_ms);
 
-        let lifetime = Duration::from_millis(TOKEN_LIFETIME_MS + offset_ms);
-        let mut minted = Minted::new(Secret::new(order.ticket.to_string()), Some(lifetime));
-        let Some(token) = order.secrets.get(REFRESH_TOKEN) else {
-            return Ok(minted);
-        };
-
-        let token: usize = token.expose_str().unwrap().parse().unwrap();
-        if let Some(earlier) = grant.spent_by.get(token) {
-            note(format!(
-                "grant {} is revoked, because token {token} was sent twice",
-                provider.0
-            ));
-            // The one permitted case is the retry of a mint in doubt, whose response never reached the log.
-            if self.committed.contains(earlier) || !(is_announced || grant.is_revoked) {
-                self.complaints.push((
-                    "G5",
-                    format!("the spent token {token} of grant {} was sent", provider.0),
-                ));
+        let response = self.check_material(order).map(|next_token| {
+            let mut minted = Minted::new(Secret::new(order.ticket.to_string()), Some(lifetime));
+            if let Some(token) = next_token {
+                request.has_rotated = true;
+                let token = Secret::new(token.to_string());
+                minted.new_material.insert(REFRESH_TOKEN.to_owned(), token);
             }
-            grant.is_revoked = true;
-        }
-        if grant.is_revoked {
-            return Err(failure(FailureClass::GrantRefused, "invalid_grant"));
+            minted
+        });
+        self.requests.insert(order.ticket, request);
+        response
+    }
+
+    /// Returns the next refresh token, if the issuer rotates it.
+    fn check_material(&mut self, order: &MintOrder) -> Result<Option<usize>, Failure> {
+        let provider = order.credential.provider;
+        if let Some(&(class, until)) = self.refusals.get(&provider)
+            && now() < until
+        {
+            return Err(failure(class, "the issuer refuses valid material"));
         }
 
-        grant.spent_by.push(order.ticket);
-        minted.new_material.insert(
-            REFRESH_TOKEN.to_owned(),
-            Secret::new((token + 1).to_string()),
-        );
-        Ok(minted)
+        let grace_ms = match order.config.replay {
+            ReplayPolicy::Safe => return Ok(None),
+            ReplayPolicy::Strict => 0,
+            ReplayPolicy::Grace(grace_ms) => grace_ms,
+        };
+        let Some(token) = order.secrets.get(REFRESH_TOKEN) else {
+            return Ok(None);
+        };
+        let token = token.expose_str().unwrap().parse().unwrap();
+        self.spend(order, token, grace_ms)?;
+        Ok(Some(token + 1))
+    }
+
+    fn spend(&mut self, order: &MintOrder, token: usize, grace_ms: u64) -> Result<(), Failure> {
+        let provider = order.credential.provider;
+        let grant = self.grants.get_mut(&provider).unwrap();
+        let refusal = failure(FailureClass::GrantRefused, "invalid_grant");
+        if grant.is_revoked {
+            return Err(refusal);
+        }
+
+        let is_newest_spent = token + 1 == grant.uses.len();
+        let Some(used) = grant.uses.get_mut(token) else {
+            grant.uses.push(TokenUse {
+                first_at: now(),
+                last_by: order.ticket,
+            });
+            return Ok(());
+        };
+
+        let earlier = std::mem::replace(&mut used.last_by, order.ticket);
+        let is_in_grace = is_newest_spent && now() < used.first_at + grace_ms;
+        grant.is_revoked = !is_in_grace;
+        self.complain(ComplaintKind::SpentToken, earlier, order.ticket);
+        if is_in_grace {
+            return Ok(());
+        }
+
+        note(format!(
+            "grant {} is revoked, because token {token} was sent twice",
+            provider.0
+        ));
+        Err(refusal)
+    }
+
+    fn complain(&mut self, kind: ComplaintKind, earlier: TicketId, later: TicketId) {
+        self.complaints.push(Complaint {
+            kind,
+            earlier,
+            later,
+        });
     }
 }
 
@@ -219,15 +300,23 @@ impl Minter for IssuerClient {
             return Err(failure(FailureClass::Unsent, "the ticket is not valid"));
         }
 
-        let duration_ms = rand::random_range(20..600);
-        let is_announced = self.node.state().credentials[&order.credential]
-            .refresh
-            .iter()
-            .any(|refresh| refresh.lost.is_some());
-        let response = self
-            .issuers
-            .lock()
-            .handle(&order, duration_ms, is_announced);
+        let state = self.node.state();
+        let refresh = state.credentials[&order.credential].refresh.as_ref();
+        let request = Request {
+            grant: order.credential.provider,
+            machine: self.host.index,
+            sent_at: now(),
+            history: History::of(&state),
+            is_announced_retry: refresh.is_some_and(|refresh| refresh.lost.is_some()),
+            has_rotated: false,
+            journalled_at: None,
+            committed_in: None,
+        };
+
+        // Even the slowest response arrives within the margin of its ticket, as G2 requires.
+        let slowest_ms = if rand::random_ratio(1, 5) { 1_900 } else { 600 };
+        let duration_ms = rand::random_range(20..slowest_ms);
+        let response = self.issuers.lock().handle(&order, request, duration_ms);
         sleep(Duration::from_millis(duration_ms)).await;
         response
     }

@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use evermint_core::audit::Origin;
-use evermint_core::command::{Answer, Command};
+use evermint_core::command::{Answer, Command, CommitMint};
+use evermint_core::id::CredentialId;
 use evermint_core::mint::FailureClass;
-use evermint_core::port::{ProposeError, Proposer};
+use evermint_core::port::{ProposeError, Proposer, StateView as _};
+use evermint_failpoint::Defect;
 use evermint_replica::Node;
-use evermint_runtime::Defect;
+
+use crate::host::{Host, now};
+use crate::issuer::Issuers;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
@@ -18,6 +22,10 @@ pub enum Mutant {
     FailuresNeverMove,
     /// A credential stays with an owner whose circuit breaker is open.
     WaitingNeverMoves,
+    /// Material that the issuer has refused is never sent again.
+    RefusalsAreFinal,
+    /// The mint journal is written, but not synced.
+    JournalIsNotSynced,
 }
 
 impl Mutant {
@@ -27,6 +35,13 @@ impl Mutant {
             "FollowsAnyHistory" => Self::Replica(Defect::FollowsAnyHistory),
             "StopsWithoutMajority" => Self::Replica(Defect::StopsWithoutMajority),
             "HeartbeatsAreHealth" => Self::Replica(Defect::HeartbeatsAreHealth),
+            "IgnoresCallers" => Self::Replica(Defect::IgnoresCallers),
+            "RestartsTicketTimers" => Self::Replica(Defect::RestartsTicketTimers),
+            "TrustsClockJumps" => Self::Replica(Defect::TrustsClockJumps),
+            "NoJournal" => Self::Replica(Defect::NoJournal),
+            "NoTicketFencing" => Self::Replica(Defect::NoTicketFencing),
+            "RefusalsAreFinal" => Self::RefusalsAreFinal,
+            "JournalIsNotSynced" => Self::JournalIsNotSynced,
             "FailuresNeverMove" => Self::FailuresNeverMove,
             "WaitingNeverMoves" => Self::WaitingNeverMoves,
             _ => panic!("there is no mutant {name}"),
@@ -41,41 +56,68 @@ impl Mutant {
             Self::Replica(Defect::StopsWithoutMajority) => &["majority"],
             Self::Replica(Defect::MisappliesEntry) => &["G15"],
             Self::Replica(Defect::HeartbeatsAreHealth) => &["G14"],
+            Self::Replica(Defect::IgnoresCallers) => &["G5"],
+            Self::Replica(Defect::RestartsTicketTimers) => &["G13"],
+            Self::Replica(Defect::TrustsClockJumps) => &["G26"],
+            Self::Replica(Defect::NoJournal) | Self::JournalIsNotSynced => &["journal"],
+            Self::Replica(Defect::NoTicketFencing) => &["G2"],
             Self::FailuresNeverMove | Self::WaitingNeverMoves => &["failover"],
+            Self::RefusalsAreFinal => &["liveness"],
+            Self::Replica(defect) => panic!("{defect:?} is for the chaos tests"),
         }
     }
 }
 
-/// The proposer for the actors of `node`.
-pub fn proposer(node: Node, mutant: Option<Mutant>) -> Arc<dyn Proposer> {
-    match mutant {
-        Some(mutant) => Arc::new(MutatedProposer { node, mutant }),
-        None => Arc::new(node),
+/// The proposer of a replica's actors. It observes their commands, and changes some of them for a mutant, so that the state
+/// machine needs no switch for that.
+pub struct ActorProposer {
+    pub node: Node,
+    pub host: &'static Host,
+    pub issuers: Arc<Issuers>,
+    pub mutant: Option<Mutant>,
+}
+
+impl ActorProposer {
+    /// G5 promises that a response is on the disk before its commit is proposed, unless the disk fails or hangs.
+    fn note_commit(&self, commit: &CommitMint) {
+        let mut issuers = self.issuers.lock();
+        if let Some(request) = issuers.requests.get_mut(&commit.ticket)
+            && self.host.has_had_healthy_disk(request.sent_at)
+            && !self.host.has_crashed()
+        {
+            request.journalled_at.get_or_insert(now());
+        }
+    }
+
+    fn is_refused(&self, id: &CredentialId) -> bool {
+        let state = self.node.state();
+        let refresh = state.credentials[id].refresh.as_ref();
+        refresh.is_some_and(|refresh| refresh.refused_since().is_some())
     }
 }
 
-/// Disables failover by changing commands on their way to the log, so that the state machine needs no switch for it.
-struct MutatedProposer {
-    node: Node,
-    mutant: Mutant,
-}
-
 #[async_trait]
-impl Proposer for MutatedProposer {
+impl Proposer for ActorProposer {
     async fn propose_for(
         &self,
         by: Option<Origin>,
         mut command: Command,
     ) -> Result<Answer, ProposeError> {
+        let disabled = || ProposeError::Unavailable("the mutant never does this".to_owned());
+
         match (&mut command, self.mutant) {
+            (Command::CommitMint(commit), _) => self.note_commit(commit),
             // A throttled mint is retried with the same backoff, but does not move.
-            (Command::FailMint(fail), Mutant::FailuresNeverMove)
+            (Command::FailMint(fail), Some(Mutant::FailuresNeverMove))
                 if fail.failure.class == FailureClass::Unsent =>
             {
                 fail.failure.class = FailureClass::Throttled;
             }
-            (Command::PassCredential(_), Mutant::WaitingNeverMoves) => {
-                return Err(ProposeError::Unavailable("failover is disabled".to_owned()));
+            (Command::PassCredential(_), Some(Mutant::WaitingNeverMoves)) => return Err(disabled()),
+            (Command::GrantTicket(grant), Some(Mutant::RefusalsAreFinal))
+                if self.is_refused(&grant.credential) =>
+            {
+                return Err(disabled());
             }
             _ => {}
         }

@@ -13,12 +13,12 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::host::{Host, SimulatedClock, TICK_MS, now};
+use crate::host::{Host, HostClock, TICK_MS, now};
 use crate::issuer::{IssuerClient, Issuers};
-use crate::mutant::{self, Mutant};
+use crate::mutant::{ActorProposer, Mutant};
 use crate::network::{PORT, address};
 
-const TICKET_TTL_MS: u64 = 6_000;
+pub const TICKET_TTL_MS: u64 = 6_000;
 
 /// What all replicas of a run have in common.
 #[derive(Clone)]
@@ -157,11 +157,16 @@ async fn serve(
     shared.node.get_or_init(|| node.clone());
 
     let actors = evermint_actors::Config {
-        proposer: mutant::proposer(node.clone(), deployment.mutant),
+        proposer: Arc::new(ActorProposer {
+            node: node.clone(),
+            host,
+            issuers: Arc::clone(&deployment.issuers),
+            mutant: deployment.mutant,
+        }),
         view: Arc::new(node.clone()),
         minter: Arc::new(IssuerClient::new(deployment.issuers, host, node.clone())),
         keyring,
-        clock: Arc::new(SimulatedClock),
+        clock: Arc::new(HostClock(host)),
         journal_dir: data_dir.join("journal"),
         responses: Arc::new(Responses::open(data_dir.join("responses")).unwrap()),
     };
@@ -185,7 +190,7 @@ async fn serve(
 
 /// Tickets and promotions are faster than by default, so that a run of a minute has many of them. Heartbeats are slower,
 /// because they take most of the processor time.
-fn config(host: &Host, deployment: &Deployment) -> Config {
+fn config(host: &'static Host, deployment: &Deployment) -> Config {
     let keyring = Arc::new(Keyring::new(deployment.kek.clone()));
     let bootstrap = BootstrapConfig {
         expect: None,
@@ -209,17 +214,14 @@ fn config(host: &Host, deployment: &Deployment) -> Config {
         ..RaftTiming::default()
     };
 
+    let data_dir = host.lock().disk.root.clone();
     Config {
         peer_address: Some(address(host.index)),
         peers: deployment.peers.clone(),
         bootstrap: Some(bootstrap),
         timing,
         log_bytes: deployment.log_bytes,
-        clock: Arc::new(SimulatedClock),
-        ..Config::new(
-            host.lock().disk.root.clone(),
-            (Ipv4Addr::UNSPECIFIED, PORT).into(),
-            keyring,
-        )
+        clock: Arc::new(HostClock(host)),
+        ..Config::new(data_dir, (Ipv4Addr::UNSPECIFIED, PORT).into(), keyring)
     }
 }

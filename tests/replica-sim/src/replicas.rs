@@ -9,12 +9,15 @@
 
 mod checks;
 mod disk;
+mod excuses;
 mod faults;
+mod grant_checks;
 mod host;
 mod issuer;
 mod mutant;
 mod network;
 mod process;
+mod scenarios;
 mod system;
 mod workload;
 mod world;

@@ -3,22 +3,42 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-use evermint_core::command::{Command, CreateProvider, DeleteProvider, NewRefresh};
+use evermint_core::command::{
+    Command, CreateProvider, CreateSandbox, DeleteProvider, ExpireSandboxes, MintOnDemand,
+    NewRefresh,
+};
 use evermint_core::credential::RefreshConfig;
 use evermint_core::id::{
-    CredentialId, CredentialKey, Name, Position, ProviderId, ProviderType, Workspace,
+    CredentialId, CredentialKey, Name, Position, ProviderId, ProviderType, SandboxId, Workspace,
 };
 use evermint_core::port::{Proposer as _, StateView as _};
 use evermint_core::secret::Secret;
 use evermint_core::spent::REFRESH_TOKEN;
-use evermint_core::strategy::Strategy;
+use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_replica::Node;
 use evermint_seal::{Context, Kek, Keyring};
 
 use crate::host::{self, now};
 use crate::issuer::{ISSUERS, TOKEN_LIFETIME_MS};
 
-pub const CREDENTIALS: usize = 6;
+/// The credentials, by their provider ids: the replay policy of a refresh token, or `None` for a client secret.
+pub const CREDENTIALS: [Option<ReplayPolicy>; 7] = [
+    Some(ReplayPolicy::Strict),
+    Some(ReplayPolicy::Strict),
+    Some(ReplayPolicy::Strict),
+    Some(ReplayPolicy::Grace(GRACE_MS)),
+    Some(ReplayPolicy::Safe),
+    None,
+    None,
+];
+
+/// The grant whose issuer has a grace period, and the length of that period.
+pub const GRANT_WITH_GRACE: ProviderId = ProviderId(3);
+const GRACE_MS: u64 = 12_000;
+
+/// A sandbox whose lifetime is longer than any run, but shorter than the errors of wrong clocks.
+pub const SANDBOX: SandboxId = SandboxId(1);
+const SANDBOX_TTL_MS: u64 = 30 * 60_000;
 
 /// What the clients have been told.
 #[derive(Default)]
@@ -31,22 +51,23 @@ pub struct Observations {
 
 pub type Observed = Arc<Mutex<Observations>>;
 
-/// Registers credentials with and without a refresh token. The second issuer has only one.
-pub async fn register_credentials(node: Node, kek: Kek) {
+/// Registers the credentials, and then the sandbox. The second issuer has only one credential.
+pub async fn set_up(node: Node, kek: Kek) {
     let keyring = Keyring::new(kek);
     keyring.follow(&node.state()).unwrap();
 
-    for n in 0..CREDENTIALS {
+    for (n, replay) in CREDENTIALS.into_iter().enumerate() {
         let id = CredentialId {
             provider: ProviderId(n as u128),
             key: CredentialKey::new("TOKEN").unwrap(),
         };
-        let (strategy, secret) = if n < 4 {
+        let (strategy, secret) = if replay.is_some() {
             (Strategy::OAuth2RefreshToken, REFRESH_TOKEN)
         } else {
             (Strategy::OAuth2ClientCredentials, "client_secret")
         };
         let mut config = RefreshConfig::new(strategy, ISSUERS[usize::from(n == 0)]);
+        config.replay = replay.unwrap_or_default();
         config.timing.refresh_before_ms = Some(TOKEN_LIFETIME_MS / 2);
         let sealed = keyring
             .seal(&Context::material(&id, secret), &Secret::new("0"))
@@ -65,6 +86,40 @@ pub async fn register_credentials(node: Node, kek: Kek) {
             .unwrap()
             .outcome
             .unwrap();
+    }
+
+    let sandbox = Command::CreateSandbox(CreateSandbox {
+        id: SANDBOX,
+        workspace: Workspace::default_workspace(),
+        name: Name::new("task").unwrap(),
+        providers: Vec::new(),
+        identity: None,
+        ttl_ms: Some(SANDBOX_TTL_MS),
+        user: None,
+        allowed_hosts: Vec::new(),
+    });
+    node.propose(sandbox).await.unwrap().outcome.unwrap();
+}
+
+/// Does what a gateway does when every credential is read: it brings retries forward.
+pub async fn demand_tokens(node: Node) {
+    for credential in node.state().credentials.values() {
+        if credential.is_wanted_at(node.now()) {
+            let demand = MintOnDemand {
+                credential: credential.id.clone(),
+                generation: credential.generation,
+            };
+            drop(node.propose(Command::MintOnDemand(demand)).await);
+        }
+    }
+}
+
+/// Asks for the deletion of the sandbox as soon as it appears to have expired on this replica.
+pub async fn expire_sandbox(node: Node) {
+    let state = node.state();
+    if state.sandboxes.values().any(|s| s.is_expired(node.now())) {
+        let expire = Command::ExpireSandboxes(ExpireSandboxes {});
+        drop(node.propose(expire).await);
     }
 }
 

@@ -12,7 +12,6 @@ use tempfile::TempDir;
 
 use crate::checks::{self, Checks, Evidence};
 use crate::disk::{Crash, Disk, Image};
-use crate::faults::Fault;
 use crate::host::{self, Host, Hosts, TICK_MS, note, now};
 use crate::issuer::Issuers;
 use crate::mutant::Mutant;
@@ -28,11 +27,17 @@ pub const FAULTS_END_MS: u64 = 42_000;
 /// leader ends its backoff (30 s). A ticket and its doubt end within that time.
 const RECOVERY_MS: u64 = 50_000;
 
+/// The leader corrects a cluster clock that is ahead once it has led for a minute.
+const CORRECTION_MS: u64 = 65_000;
+
+/// When the operator adds `--peers` to the settings of a first replica that began without them.
+const PEERS_LISTED_AT_MS: u64 = 5_000;
+
 /// How long a cluster that needs its operator is left running, so that repair has time to do harm.
 const AFTERMATH_MS: u64 = 15_000;
 
 pub struct World {
-    seed: u64,
+    pub seed: u64,
     pub rng: SmallRng,
     pub machines: Vec<Machine>,
     pub network: Network,
@@ -42,6 +47,10 @@ pub struct World {
     pub dir: TempDir,
     /// Whether faults destroy data only on a minority of the voters at a time.
     pub spares_a_majority: bool,
+    /// Whether readers bring the retries of failed mints forward.
+    pub has_readers: bool,
+    /// Whether [`Fault::PowerCutInMint`](crate::faults::Fault::PowerCutInMint) is waiting for its moment.
+    pub cuts_power_in_mint: bool,
 }
 
 pub struct Machine {
@@ -51,11 +60,18 @@ pub struct Machine {
     pub starts_at: Option<u64>,
     pub started_at: u64,
     pub paused_until: u64,
-    pub full_until: u64,
-    /// Earlier contents of its disk.
-    pub snapshots: Vec<Image>,
+    /// Whether its settings have `--peers`.
+    pub lists_peers: bool,
+    pub snapshots: Vec<MachineSnapshot>,
     pub is_spare: bool,
     pub evidence: Evidence,
+}
+
+/// An earlier state of a machine's disk and settings.
+#[derive(Clone)]
+pub struct MachineSnapshot {
+    pub disk: Image,
+    pub lists_peers: bool,
 }
 
 impl Machine {
@@ -83,14 +99,16 @@ impl World {
             std::thread::spawn(init).join().unwrap();
         }
         system::seed_entropy(seed);
-        evermint_runtime::install(Box::leak(Box::new(Hosts { mutant })));
+        evermint_runtime::install(&Hosts);
+        evermint_failpoint::plant_defects(move |defect| crate::host::has_defect(mutant, defect));
 
         let mut rng = SmallRng::seed_from_u64(seed);
         let size = *[1, 2, 3, 3, 3, 3, 3, 3, 3, 5].choose(&mut rng).unwrap();
         let machines: Vec<Machine> = (0..=size)
             .map(|index| {
                 let root = dir.path().canonicalize().unwrap().join(index.to_string());
-                let disk = Disk::new(root, SmallRng::from_rng(&mut rng));
+                let mut disk = Disk::new(root, SmallRng::from_rng(&mut rng));
+                disk.ignores_journal_syncs = mutant == Some(Mutant::JournalIsNotSynced);
                 let joins_at = if index == 0 {
                     0
                 } else {
@@ -102,7 +120,7 @@ impl World {
                     starts_at: (index < size).then_some(joins_at),
                     started_at: 0,
                     paused_until: 0,
-                    full_until: 0,
+                    lists_peers: index > 0 || rng.random(),
                     snapshots: Vec::new(),
                     is_spare: index == size,
                     evidence: Evidence::default(),
@@ -135,6 +153,8 @@ impl World {
             seed,
             network: Network::new(seed, latency_ms, &hosts),
             spares_a_majority: rng.random_ratio(2, 3),
+            has_readers: rng.random(),
+            cuts_power_in_mint: false,
             rng,
             machines,
             deployment,
@@ -147,69 +167,12 @@ impl World {
     /// Panics if a check fails.
     pub fn run(mut self) {
         self.set_up();
-
-        // The ordinary mix of faults rarely forks a history, and rarely leaves the cluster healthy enough for the checks
-        // of failover and progress. Some seeds therefore concentrate on one family of faults.
-        match self.seed % 16 {
-            7 | 15 => self.suffer_disaster(),
-            3 => self.suffer(&[Fault::BlockedIssuer], 5_000, 8_000),
-            5 | 13 if self.machines_in_use().len() >= 3 => self.suffer_one_partial_failure(),
-            _ => self.suffer_random_faults(),
-        }
+        self.suffer_faults();
 
         note("the faults end");
         self.await_recovery();
         self.check_last_copies();
         note(format!("passed: {}", self.summary()));
-    }
-
-    fn suffer_one_partial_failure(&mut self) {
-        let fault = *Fault::PARTIAL.choose(&mut self.rng).unwrap();
-        let index = *self.machines_in_use().choose(&mut self.rng).unwrap();
-        let since = self.rng.random_range(1_200..1_600) * TICK_MS;
-
-        while now() < FAULTS_END_MS {
-            if now() == since {
-                self.inject(fault, index, FAULTS_END_MS);
-            }
-            self.call_api();
-            self.tick();
-            self.check_progress(fault, index, since);
-        }
-    }
-
-    fn suffer_random_faults(&mut self) {
-        let kinds = Fault::choose_kinds(&mut self.rng);
-        let mean_gap_ms = *[2_000, 4_000, 8_000].choose(&mut self.rng).unwrap();
-        let first_fault_at = self.rng.random_range(3_000..10_000);
-        self.suffer(&kinds, first_fault_at, mean_gap_ms);
-    }
-
-    /// Few faults strike, and late, so that the disks have long histories and repair has time to act.
-    fn suffer_disaster(&mut self) {
-        self.spares_a_majority = false;
-
-        let mut kinds = Fault::choose_kinds(&mut self.rng);
-        kinds.extend([Fault::RestoredAfterOutage; 10]);
-        let first_fault_at = self.rng.random_range(15_000..30_000);
-        self.suffer(&kinds, first_fault_at, 25_000);
-    }
-
-    fn suffer(&mut self, kinds: &[Fault], first_fault_at: u64, mean_gap_ms: u64) {
-        let mut next_fault_at = first_fault_at;
-        while now() < FAULTS_END_MS {
-            if now() >= next_fault_at {
-                let fault = *kinds.choose(&mut self.rng).unwrap();
-                self.inject_somewhere(fault);
-                next_fault_at = now() + self.rng.random_range(0..2 * mean_gap_ms);
-            }
-            if self.happens_every(1_000) {
-                let index = self.rng.random_range(0..self.machines.len());
-                self.take_snapshot(index);
-            }
-            self.call_api();
-            self.tick();
-        }
     }
 
     fn set_up(&mut self) {
@@ -226,8 +189,14 @@ impl World {
             .process
             .as_ref()
             .unwrap()
-            .call(|node| workload::register_credentials(node, kek));
-        while self.machines[0].node().unwrap().state().credentials.len() < workload::CREDENTIALS {
+            .call(|node| workload::set_up(node, kek));
+        while self.machines[0]
+            .node()
+            .unwrap()
+            .state()
+            .sandboxes
+            .is_empty()
+        {
             self.tick();
         }
         self.take_snapshot(0);
@@ -244,26 +213,39 @@ impl World {
                 return;
             };
             let waited = now() - FAULTS_END_MS;
-            if self.checks.needs_operator() && waited >= AFTERMATH_MS {
+            if waited >= AFTERMATH_MS && self.checks.excuses.excuse_outage("liveness") {
                 return;
             }
-            if waited >= RECOVERY_MS {
+            let has_jumped = self
+                .checks
+                .newest()
+                .meta
+                .clock
+                .since(host::real_time())
+                .as_secs()
+                > 0;
+            if waited >= RECOVERY_MS + if has_jumped { CORRECTION_MS } else { 0 } {
                 checks::violated("liveness", problem);
             }
         }
     }
 
-    fn happens_every(&mut self, interval_ms: u32) -> bool {
+    pub fn happens_every(&mut self, interval_ms: u32) -> bool {
         self.rng.random_ratio(TICK_MS as u32, interval_ms)
     }
 
-    fn call_api(&mut self) {
+    pub fn call_api(&mut self) {
         if !self.happens_every(300) {
             return;
         }
         let Some(process) = &self.machines.choose(&mut self.rng).unwrap().process else {
             return;
         };
+
+        process.call(workload::expire_sandbox);
+        if self.has_readers {
+            process.call(workload::demand_tokens);
+        }
 
         let observed = self.observed.clone();
         match self.rng.random_range(0..60) {
@@ -273,18 +255,26 @@ impl World {
         }
     }
 
-    fn take_snapshot(&mut self, index: usize) {
+    pub fn take_snapshot(&mut self, index: usize) {
         let machine = &mut self.machines[index];
         if !machine.is_spare {
-            let image = machine.host.lock().disk.image_after(Crash::PowerCut);
-            machine.snapshots.push(image);
+            let disk = machine.host.lock().disk.image_after(Crash::PowerCut);
+            let lists_peers = machine.lists_peers;
+            machine
+                .snapshots
+                .push(MachineSnapshot { disk, lists_peers });
         }
     }
 
-    fn tick(&mut self) {
+    pub fn tick(&mut self) {
+        if now() == PEERS_LISTED_AT_MS && self.machines[0].evidence.loss.is_none() {
+            self.machines[0].lists_peers = true;
+        }
+
         for index in 0..self.machines.len() {
             self.run_machine(index);
         }
+        self.cut_power_in_mint();
         self.network.tick();
         self.check_tick();
         host::advance();
@@ -292,11 +282,14 @@ impl World {
 
     fn run_machine(&mut self, index: usize) {
         let machine = &mut self.machines[index];
-        machine.host.lock().disk.is_full = now() < machine.full_until;
-
         if machine.process.is_none() && machine.starts_at.is_some_and(|at| at <= now()) {
             note(format!("m{index} starts"));
-            machine.process = Some(Process::start(machine.host, self.deployment.clone()));
+            let mut deployment = self.deployment.clone();
+            if !machine.lists_peers {
+                deployment.peers.clear();
+            }
+            machine.process = Some(Process::start(machine.host, deployment));
+            machine.evidence.called_for_ms = 0;
             machine.started_at = now();
         }
         let Some(process) = &machine.process else {
@@ -331,6 +324,7 @@ impl World {
                 machine.snapshots.clear();
                 machine.evidence = Evidence::default();
                 machine.starts_at = None;
+                machine.lists_peers = true;
                 machine.is_spare = true;
             }
         }

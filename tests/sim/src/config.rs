@@ -2,7 +2,7 @@
 
 use evermint_core::settings::Settings;
 use evermint_core::strategy::{ReplayPolicy, Strategy};
-use evermint_core::version::{LEVEL_3, LEVEL_4, LEVEL_5};
+use evermint_core::version::{LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6};
 
 use crate::hardware::Time;
 use crate::rng::SeededRng;
@@ -375,10 +375,11 @@ impl Config {
                 0
             }
         };
+        let recent_level = SeededRng::new(seed, 6).pick(&[LEVEL_5, LEVEL_6, LEVEL_6]);
         let mut config = Self {
             seed,
             replicas,
-            level: SeededRng::new(seed, 5).pick(&[1, LEVEL_3, LEVEL_4, LEVEL_5]),
+            level: SeededRng::new(seed, 5).pick(&[1, LEVEL_3, LEVEL_4, recent_level]),
             credentials,
             sandboxes: 2,
             duration: d.range(30_000, 120_000),

@@ -168,7 +168,9 @@ impl World {
                 if replica.incarnation != incarnation {
                     return;
                 }
-                let push = replica.clock.synchronize(clock, boot);
+                let newest_entry = replica.state.meta.clock;
+                let went_back = replica.clock.fall_back(clock, as_of, newest_entry, boot);
+                let push = replica.clock.synchronize(clock, boot).max(went_back);
                 if replica.leading.is_none() && boot.since(as_of) <= ROUND_TRIP_MAX {
                     for (from, wall) in walls {
                         replica.hear_wall(from, wall, self.now);

@@ -1,5 +1,6 @@
 //! `evermint provider create`
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use anyhow::Result;
@@ -7,18 +8,19 @@ use clap::Args;
 use evermint_core::identity::IDENTITY;
 use evermint_process::duration::Time;
 use evermint_process::exit::usage;
-use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
 use crate::common::labels;
 use crate::common::value::{KeyValue, ValueReader, end, unique};
 use crate::provider::calls::{self, register, statics};
-use crate::provider::discover::{self, Discovered, GoogleArgs, LocalHost};
+use crate::provider::discover::GoogleArgs;
+use crate::provider::existing::Existing;
 use crate::refresh;
 
 pub(super) const EXAMPLES: &str = "\
 Examples:
+  evermint provider create bedrock --type bedrock --from-existing
   evermint provider create vertex --type vertex --identity host --config project=my-project
   evermint provider create vertex --type vertex --credential GOOGLE_SERVICE_ACCOUNT_JSON=@sa.json \\
       --config region=europe-west4
@@ -82,7 +84,8 @@ pub struct ProviderCreateArgs {
     label: Vec<(String, String)>,
     #[command(flatten)]
     google: GoogleArgs,
-    /// Read credentials from this machine, using the environment variables and files that the profile lists.
+    /// Use what this machine has: the environment variables and files that the profile lists, or else the login of gcloud,
+    /// az or aws.
     #[arg(long, conflicts_with = "google")]
     from_existing: bool,
     #[command(flatten)]
@@ -143,14 +146,10 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     let mut reader = ValueReader::default();
     let given = reader.secret(&args.credential)?;
     let config = reader.plain(&args.config)?;
-    let found = find_on_this_machine(&args, client).await?;
+    let found = find_on_this_machine(&args, &config, client).await?;
 
     // The command line has priority over found values.
-    let mut values = found.values;
-    if let Some((_, grant)) = found.refresh {
-        values.extend(grant.secret);
-    }
-    values.extend(given);
+    let values = found.credentials.into_iter().chain(given).collect();
     let config = found.config.into_iter().chain(config).collect();
 
     let (credentials, ends) = statics(values, args.credential_expires_at)?;
@@ -161,11 +160,8 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
     }
 
     reader.warn();
-    for origin in &found.origins {
-        note(&format!("found {origin}"));
-    }
 
-    let mut refresh = args.mint.refresh();
+    let mut refresh = found.refresh.or_else(|| args.mint.refresh());
     // The identity is sent as material, which replicas of earlier releases refuse. If it were sent
     // as a setting, they would store it without using it.
     if let Some(identity) = args.identity {
@@ -193,17 +189,17 @@ pub(super) async fn create(args: ProviderCreateArgs, client: &ClientContext) -> 
 /// Reads the credentials that a `--from-…` option asks for.
 async fn find_on_this_machine(
     args: &ProviderCreateArgs,
+    settings: &BTreeMap<String, String>,
     client: &ClientContext,
-) -> Result<Discovered> {
-    Ok(match args.google.find()? {
-        Some(grant) => Discovered {
-            origins: vec![grant.origin],
-            values: grant.secret,
-            ..Discovered::default()
-        },
-        None if args.from_existing => {
-            discover::existing(&LocalHost, &calls::profile(&args.r#type, client).await?)?
-        }
-        None => Discovered::default(),
-    })
+) -> Result<Existing> {
+    if args.from_existing {
+        let profile = calls::profile(&args.r#type, client).await?;
+        let options = args.mint.refresh().unwrap_or_default();
+        return Existing::find(&profile, settings, &options, client).await;
+    }
+    Ok(args
+        .google
+        .find()?
+        .map(Existing::of_grant)
+        .unwrap_or_default())
 }

@@ -15,6 +15,9 @@ use serde_json::Value;
 /// Maximum length of a credential file, in bytes.
 const FILE_MAX: usize = 64 << 10;
 
+/// The kind of file in which gcloud keeps application default credentials.
+const GCLOUD_ADC: &str = "gcloud-adc";
+
 /// The scope for all of Google Cloud, which Google's own tools request.
 const CLOUD_PLATFORM: &str = "https://www.googleapis.com/auth/cloud-platform";
 
@@ -98,6 +101,8 @@ pub struct Discovered {
     pub refresh: Option<(String, DiscoveredGrant)>,
     /// The places where they were found, for messages.
     pub origins: Vec<String>,
+    /// The places that were searched, for messages.
+    pub searched: Vec<String>,
 }
 
 impl std::fmt::Debug for Discovered {
@@ -110,11 +115,8 @@ impl std::fmt::Debug for Discovered {
 fn gcloud_adc(machine: &dyn SearchedHost) -> Result<DiscoveredGrant> {
     let file = DiscoveryFile {
         env_var: "GOOGLE_APPLICATION_CREDENTIALS".to_owned(),
-        path: match machine.variable("CLOUDSDK_CONFIG") {
-            Some(dir) => format!("{dir}/application_default_credentials.json"),
-            None => "~/.config/gcloud/application_default_credentials.json".to_owned(),
-        },
-        kind: "gcloud-adc".to_owned(),
+        path: "~/.config/gcloud/application_default_credentials.json".to_owned(),
+        kind: GCLOUD_ADC.to_owned(),
     };
     match look(machine, &file)? {
         Some((path, text)) => google(&path, &text),
@@ -144,12 +146,11 @@ fn service_account(machine: &dyn SearchedHost, path: &Path) -> Result<Discovered
 /// Returns every credential on the machine that `profile` describes.
 pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discovered> {
     let mut found = Discovered::default();
-    let mut looked = Vec::new();
 
     let credentials = profile.discovery.credentials.iter();
     for credential in credentials.filter_map(|name| profile.credential(name)) {
         for key in &credential.env_vars {
-            looked.push(format!("${key}"));
+            found.searched.push(format!("${key}"));
             if let Some(value) = machine.variable(key.as_str()) {
                 found.origins.push(format!("{key} from the environment"));
                 found.values.insert(key.to_string(), value);
@@ -170,12 +171,14 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
     }
 
     for file in &profile.discovery.files {
-        looked.push(format!("{} ({})", file.path, file.kind));
+        found
+            .searched
+            .push(format!("{} ({})", file.path, file.kind));
         let Some((path, text)) = look(machine, file)? else {
             continue;
         };
         match file.kind.as_str() {
-            "gcloud-adc" | "google-service-account" => {
+            GCLOUD_ADC | "google-service-account" => {
                 found.take_grant(profile, google(&path, &text)?);
             }
             "aws-credentials" => {
@@ -188,20 +191,15 @@ pub fn existing(machine: &dyn SearchedHost, profile: &Profile) -> Result<Discove
         }
     }
 
-    if found.values.is_empty() && found.refresh.is_none() {
-        return Err(advised(
-            format!(
-                "nothing was found for {}: looked at {}",
-                profile.id,
-                looked.join(", ")
-            ),
-            "give the values with --credential KEY=@FILE, KEY=- or KEY=env:NAME",
-        ));
-    }
     Ok(found)
 }
 
 impl Discovered {
+    /// Whether no credential was found. Settings do not count.
+    pub fn is_empty(&self) -> bool {
+        self.values.is_empty() && self.refresh.is_none()
+    }
+
     /// Uses a grant for the first credential that the profile mints in this way. Environment variables have priority.
     fn take_grant(&mut self, profile: &Profile, grant: DiscoveredGrant) {
         let is_given = |key: &CredentialKey| self.values.contains_key(key.as_str());
@@ -243,13 +241,24 @@ fn look(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Result<Option<(Path
         return Ok(Some((path.into(), text)));
     }
 
-    let path = match (file.path.strip_prefix("~/"), machine.variable("HOME")) {
-        (Some(rest), Some(home)) => Path::new(&home).join(rest),
-        (Some(_), None) => return Ok(None),
-        (None, _) => PathBuf::from(&file.path),
+    let Some(path) = usual_path(machine, file) else {
+        return Ok(None);
     };
     let text = machine.file(&path)?;
     Ok(text.map(|text| (path, text)))
+}
+
+fn usual_path(machine: &dyn SearchedHost, file: &DiscoveryFile) -> Option<PathBuf> {
+    if let Some(name) = file.path.strip_prefix("~/.config/gcloud/")
+        && let Some(directory) = machine.variable("CLOUDSDK_CONFIG")
+    {
+        return Some(Path::new(&directory).join(name));
+    }
+
+    match file.path.strip_prefix("~/") {
+        Some(rest) => Some(Path::new(&machine.variable("HOME")?).join(rest)),
+        None => Some(PathBuf::from(&file.path)),
+    }
 }
 
 /// Returns the grant in one of Google's credential files.
@@ -546,13 +555,9 @@ mod tests {
             found.values,
             BTreeMap::from([("OTHER_KEY".to_owned(), "v".to_owned())])
         );
-        let error = existing(&machine(&[], &[]), &profile)
-            .unwrap_err()
-            .to_string();
-        assert!(
-            error.contains("looked at $FIRST_KEY, $OTHER_KEY"),
-            "{error}"
-        );
+        let nothing = existing(&machine(&[], &[]), &profile).unwrap();
+        assert!(nothing.is_empty());
+        assert_eq!(nothing.searched, ["$FIRST_KEY", "$OTHER_KEY"]);
     }
 
     #[test]

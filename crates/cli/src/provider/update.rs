@@ -10,8 +10,14 @@ use evermint_proto::v1;
 
 use crate::common::context::ClientContext;
 use crate::common::labels;
+use crate::common::queries;
 use crate::common::value::{KeyValue, ValueReader, end, unique};
-use crate::provider::calls::{change, statics};
+use crate::provider::calls::{self, change, statics};
+use crate::provider::consent::ConsentArgs;
+use crate::provider::discover::GoogleArgs;
+use crate::provider::existing::Existing;
+use crate::provider::minted::show_minted;
+use crate::refresh::mint_outcome::WAIT;
 
 #[derive(Args, Debug)]
 pub struct ProviderUpdateArgs {
@@ -52,11 +58,30 @@ pub struct ProviderUpdateArgs {
     /// Make the change only if the provider is still at this version.
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
+    #[command(flatten)]
+    google: GoogleArgs,
+    /// Replace the credentials with what this machine has now, as `provider create` would. This also switches to the
+    /// current account of gcloud, az or aws.
+    #[arg(long, conflicts_with_all = OTHER_CHANGES)]
+    from_existing: bool,
 }
 
+/// The options that cannot be part of the same change as `--from-existing`.
+#[rustfmt::skip]
+const OTHER_CHANGES: [&str; 10] = [
+    "config", "credential", "credential_expires_at", "delete_config", "delete_credential", "delete_label", "google",
+    "identity", "if_version", "label",
+];
+
 pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> Result<ExitCode> {
+    let found = find_on_this_machine(&args, client).await?;
+    if let Some(refresh) = found.refresh {
+        return switch_to_login(args.name, refresh, client).await;
+    }
+
     let mut reader = ValueReader::default();
-    let values = reader.secret(&args.credential)?;
+    let mut values = found.credentials;
+    values.extend(reader.secret(&args.credential)?);
     let mut config = reader.plain(&args.config)?;
     if let Some(identity) = args.identity {
         client.require_option("--identity").await?;
@@ -93,6 +118,56 @@ pub(super) async fn update(args: ProviderUpdateArgs, client: &ClientContext) -> 
     }
 
     change(request, client).await
+}
+
+/// Reads the credentials that a `--from-…` option asks for.
+async fn find_on_this_machine(
+    args: &ProviderUpdateArgs,
+    client: &ClientContext,
+) -> Result<Existing> {
+    if args.from_existing {
+        let stored = queries::provider(&args.name, true, client).await?;
+        let provider = stored.provider.unwrap_or_default();
+        let profile = calls::profile(&provider.r#type, client).await?;
+        return Existing::find(&profile, &provider.config, &Default::default(), client).await;
+    }
+    Ok(args
+        .google
+        .find()?
+        .map(Existing::of_grant)
+        .unwrap_or_default())
+}
+
+/// Lets a cloud's tool mint the provider's credential from now on.
+async fn switch_to_login(
+    name: String,
+    refresh: v1::ConfigureRefreshRequest,
+    client: &ClientContext,
+) -> Result<ExitCode> {
+    ConsentArgs { yes: false }
+        .ask_for(std::slice::from_ref(&name), &refresh.credential_key, client)
+        .await?;
+
+    let request = v1::ConfigureRefreshRequest {
+        workspace: client.workspace.clone(),
+        provider: name.clone(),
+        ..refresh
+    };
+    let answer = client.gateways.write(request).await?;
+
+    let written = v1::GetProviderResponse {
+        position: answer.position,
+        ..queries::provider(&name, true, client).await?
+    };
+    let minting = answer.status.filter(|_| !answer.unchanged_material);
+    show_minted(
+        "updated",
+        written,
+        Vec::from_iter(minting),
+        Some(WAIT),
+        client,
+    )
+    .await
 }
 
 pub(super) async fn rename(

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::known_issuer::takes_resource;
+
 /// The settings in which a provider remembers the options of its login.
 pub mod setting {
     /// The login page, in place of the profile's.
@@ -139,8 +141,9 @@ impl LoginRules {
 
     /// Adds parameters for the audience and the resource in this public material. Issuers bind a grant to them at the
     /// login ([RFC 8707 §2.1](https://www.rfc-editor.org/rfc/rfc8707#section-2.1)).
-    pub fn add_target(&mut self, material: &BTreeMap<String, String>) {
-        for name in ["audience", "resource"] {
+    pub fn add_target(&mut self, material: &BTreeMap<String, String>, token_url: &str) {
+        let resource = takes_resource(token_url).then_some("resource");
+        for name in ["audience"].into_iter().chain(resource) {
             if let Some(value) = material.get(name) {
                 let parameter = self.parameters.entry(name.to_owned());
                 parameter.or_insert_with(|| value.clone());

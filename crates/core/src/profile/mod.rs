@@ -11,6 +11,7 @@ pub mod catalog;
 pub mod connection;
 mod gateway;
 pub mod google_file;
+pub mod known_issuer;
 pub mod login;
 pub mod pasted_url;
 pub mod refresh;

@@ -7,7 +7,7 @@ use super::template::{self, TemplateError};
 use super::{Api, Auth, Format, Profile, matches};
 use crate::id::CredentialKey;
 use crate::provider::Provider;
-use crate::upstream::{HeaderValue, UpstreamUrl};
+use crate::upstream::{ApiFamily, HeaderValue, UpstreamUrl};
 
 /// The upstream of a route, without the credential.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -235,8 +235,15 @@ impl Profile {
     ) -> Result<Upstream, NoUpstream> {
         let pasted = PastedUrl::of(url);
         let has_own_path = api.model_in_path || api.request_path.is_some();
+        let is_for_other_api = pasted.family == Some(ApiFamily::OpenAi)
+            && api.protocols == ["anthropic_messages"]
+            && domain_of(&api.base_url).eq(domain_of(&url.origin));
 
-        let mut address = if has_own_path || pasted.family.is_none() {
+        let mut address = if is_for_other_api && !has_own_path {
+            // Azure's portal shows the URL of one OpenAI call, and the same host serves Claude at its own path.
+            let (base_url, _) = self.at_given_url(api, config, &url.origin)?;
+            Upstream::at(base_url, None)
+        } else if has_own_path || pasted.family.is_none() {
             let (base_url, fallback) =
                 self.at_given_url(api, config, &format!("{}{}", url.origin, url.path))?;
             Upstream {

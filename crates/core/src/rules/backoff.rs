@@ -18,6 +18,9 @@ use crate::time::{UnixMs, millis};
 /// The longest pause between two retries of refused material that nobody reads.
 pub const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(86_400);
 
+/// The shortest pause for a refused connection that nobody reads. Users revoke their grants every day.
+const CONNECTION_PAUSE_MIN: Duration = Duration::from_secs(300);
+
 /// The pause after a failed mint. It ends at [`Refresh::due_at`], unless a reader needs the token earlier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backoff {
@@ -107,7 +110,12 @@ pub(crate) fn retry_after_refusal(
     earliest_retry: UnixMs,
     now: UnixMs,
 ) -> UnixMs {
-    let pause_ms = millis(now.since(refused_since).min(REFUSAL_PAUSE_MAX));
+    let mut pause = now.since(refused_since).min(REFUSAL_PAUSE_MAX);
+    if credential.is_connection() {
+        pause = pause.max(CONNECTION_PAUSE_MIN);
+    }
+
+    let pause_ms = millis(pause);
     let salt = ("refusal", credential.attempt.0);
     let jitter_ms = jitter(&credential.id, salt, pause_ms / 10);
     let mut retry_at = now + Duration::from_millis(pause_ms + jitter_ms);

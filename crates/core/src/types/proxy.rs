@@ -7,7 +7,7 @@ use derive_more::Display;
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-use crate::network::IpNetwork;
+use crate::network::{IpNetwork, is_loopback};
 use crate::secret::Secret;
 
 /// Selects the proxies of the environment: `HTTPS_PROXY`, and `NO_PROXY` for exceptions.
@@ -78,9 +78,9 @@ pub enum ProxyError {
     /// The URL contains a user.
     #[error("a proxy rule must not contain a user or password; use the file for proxy credentials")]
     Credentials,
-    /// The environment does not name a proxy.
-    #[error("the rule `environment` needs the variable HTTPS_PROXY, with an http:// URL")]
-    NoVariable,
+    /// The environment names a proxy that is not an HTTP proxy.
+    #[error("the rule `environment` needs an http:// URL in the variable HTTPS_PROXY")]
+    UnusableVariable,
 }
 
 /// The rules in their order. The first one that fits the host is used.
@@ -92,7 +92,7 @@ impl Proxies {
     /// those of the environment have their own in the variable.
     ///
     /// # Errors
-    /// [`ProxyError::NoVariable`].
+    /// [`ProxyError::UnusableVariable`].
     pub fn new(
         rules: &[ProxyRule],
         credentials: Option<&Secret>,
@@ -116,7 +116,7 @@ impl Proxies {
     pub fn of(&self, host: &str) -> Option<&Proxy> {
         let host = host.trim_matches(['[', ']', '.']).to_ascii_lowercase();
         let address = host.parse::<IpAddr>().ok();
-        if host == "localhost" || address.is_some_and(|ip| ip.to_canonical().is_loopback()) {
+        if is_loopback(&host) {
             return None;
         }
         let fits = |route: &&ProxyRoute| match &route.hosts {
@@ -142,17 +142,17 @@ impl Proxies {
     }
 }
 
-/// The rules of the environment: exceptions first.
+/// The rules of the environment: exceptions first. There are none if it names no proxy, as on a laptop outside the office.
 fn environment(variable: &impl Fn(&str) -> Option<String>) -> Result<Vec<ProxyRoute>, ProxyError> {
     let first = |names: [&str; 2]| {
         let mut values = names.into_iter().filter_map(variable);
         values.find(|value| !value.trim().is_empty())
     };
     let url = first(["HTTPS_PROXY", "https_proxy"]).or_else(|| first(["ALL_PROXY", "all_proxy"]));
-    let proxy = url
-        .as_deref()
-        .and_then(proxy)
-        .ok_or(ProxyError::NoVariable)?;
+    let Some(url) = url else {
+        return Ok(Vec::new());
+    };
+    let proxy = proxy(&url).ok_or(ProxyError::UnusableVariable)?;
     let exceptions = first(["NO_PROXY", "no_proxy"]).unwrap_or_default();
     let exceptions = exceptions.split(',').map(str::trim).filter_map(hosts);
     let direct = exceptions.map(|hosts| ProxyRoute { hosts, proxy: None });
@@ -305,6 +305,15 @@ mod tests {
     }
 
     #[test]
+    fn the_environment_may_name_no_proxy_but_not_an_unusable_one() {
+        let at_home = proxies(&["environment"], &[]).unwrap();
+        assert_eq!(at_home.of("a.example"), None);
+
+        let socks = proxies(&["environment"], &[("HTTPS_PROXY", "socks5://proxy:1080")]);
+        assert_eq!(socks.unwrap_err(), ProxyError::UnusableVariable);
+    }
+
+    #[test]
     fn a_rule_that_cannot_be_meant_is_refused_without_its_text() {
         for (rule, error) in [
             ("proxy:3128", ProxyError::Malformed),
@@ -313,7 +322,6 @@ mod tests {
             ("a b=direct", ProxyError::Malformed),
             ("a.example=environment", ProxyError::Malformed),
             ("http://me:hunter2@proxy:3128", ProxyError::Credentials),
-            ("environment", ProxyError::NoVariable),
         ] {
             assert_eq!(proxies(&[rule], &[]).unwrap_err(), error, "{rule}");
             assert!(!error.to_string().contains("hunter2"));

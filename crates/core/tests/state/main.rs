@@ -2,8 +2,10 @@
 #![allow(clippy::unwrap_used, reason = "a test that fails to unwrap has failed")]
 
 mod admission;
+mod backoff;
 mod clients;
 mod clock;
+mod clock_changes;
 mod cluster_issuer;
 mod connection_events;
 mod connectors;

@@ -1,6 +1,7 @@
 //! Runs the commands of docs/getting-started.md as they are written. The environment sets free ports,
 //! and the test issuer in place of Google's token endpoint. Those that call a model are left to `test_manual.py`.
 
+mod cloud_login;
 mod personal;
 
 use evermint_issuer::{Config, Issuer};

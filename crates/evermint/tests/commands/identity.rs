@@ -130,6 +130,8 @@ async fn a_workspace_uses_only_the_commands_and_token_files_that_are_for_it() {
     let command = |workspaces: &[&str]| CommandLine {
         command: vec!["/bin/echo".to_owned(), r#"{"token":"t"}"#.to_owned()],
         env: BTreeMap::new(),
+        inherit_env: Vec::new(),
+        account: None,
         workspaces: workspaces
             .iter()
             .map(|name| (*name).to_owned().try_into().unwrap())

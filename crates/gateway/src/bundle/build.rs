@@ -3,6 +3,7 @@
 //! A credential that has expired, has no value yet or cannot be decrypted is replaced by a reason. The
 //! others are served anyway.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
@@ -15,7 +16,7 @@ use evermint_core::network::IpNetwork;
 use evermint_core::profile::catalog::Catalog;
 use evermint_core::profile::route::{NoUpstream, Upstream};
 use evermint_core::time::UnixMs;
-use evermint_failpoint::{Bug, planted};
+use evermint_failpoint::{Defect, has_defect};
 use evermint_proto::v1;
 use evermint_seal::{Context, Keyring, report_key};
 use prost::Message as _;
@@ -23,6 +24,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use zeroize::{Zeroize as _, Zeroizing};
 
 use crate::bundle::{access, encode, service};
+use crate::login_advice::advice_for_programs;
 use crate::names;
 
 /// A bundle in encoded form.
@@ -69,7 +71,7 @@ pub(crate) struct Fingerprint {
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NotServed {
     verdict: Verdict,
-    cause: &'static str,
+    cause: Cow<'static, str>,
 }
 
 impl Fingerprint {
@@ -77,10 +79,7 @@ impl Fingerprint {
     pub(crate) fn of(inputs: &Inputs, now: UnixMs) -> Self {
         Self {
             generation: inputs.generation,
-            not_served: inputs
-                .credentials()
-                .map(|c| why_not_served(c, now))
-                .collect(),
+            not_served: with_reasons(inputs, now).map(|(_, why)| why).collect(),
         }
     }
 }
@@ -90,8 +89,31 @@ const NOT_CONNECTED: &str = "the user has not connected; `evermint connector lin
 const GRANT_ENDED: &str =
     "the user's grant has expired or was revoked; `evermint connector link` creates a link";
 
+/// The credentials of a bundle. Each one that is not served comes with the reason, and with what to do about it.
+fn with_reasons(
+    inputs: &Inputs,
+    now: UnixMs,
+) -> impl Iterator<Item = (&Credential, Option<NotServed>)> {
+    inputs.attached.iter().flat_map(move |attached| {
+        attached.credentials.iter().map(move |credential| {
+            let mut why = why_not_served(credential, now);
+            if let Some(why) = &mut why
+                && let Some(refresh) = &credential.refresh
+                && attached.provider.is_plain()
+                && let Some(advice) = advice_for_programs(refresh, attached.provider.name.as_str())
+            {
+                why.cause = format!("{}; {advice}", why.cause).into();
+            }
+            (credential.as_ref(), why)
+        })
+    })
+}
+
 fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
-    let not_served = |verdict, cause| Some(NotServed { verdict, cause });
+    let not_served = |verdict, cause| {
+        let cause = Cow::Borrowed(cause);
+        Some(NotServed { verdict, cause })
+    };
 
     if credential.is_template() {
         return not_served(Verdict::NeedsReauthorization, NOT_CONNECTED);
@@ -110,7 +132,7 @@ fn why_not_served(credential: &Credential, now: UnixMs) -> Option<NotServed> {
 
     match &credential.value {
         None => not_served(verdict, NO_VALUE_YET),
-        Some(value) if value.is_expired(now) && !planted(Bug::NoExpiry) => {
+        Some(value) if value.is_expired(now) && !has_defect(Defect::NoExpiry) => {
             // An expired value takes precedence over temporary problems.
             let verdict = match verdict {
                 Verdict::Misconfigured | Verdict::NeedsReauthorization => verdict,
@@ -181,9 +203,9 @@ fn open_all(
     failures: &mut Vec<(CredentialId, String)>,
 ) -> BTreeMap<CredentialId, Opened> {
     let mut opened: BTreeMap<CredentialId, Opened> = BTreeMap::new();
-    for credential in inputs.credentials() {
+    for (credential, why_not) in with_reasons(inputs, now) {
         opened.entry(credential.id.clone()).or_insert_with(|| {
-            if let Some(why) = why_not_served(credential, now) {
+            if let Some(why) = why_not {
                 return Err(why);
             }
             open(credential, keyring).map_err(|error| {
@@ -236,7 +258,7 @@ fn environment_revision(mut public: v1::Bundle) -> u64 {
 /// The reason for a value that cannot be decrypted.
 const UNDECRYPTABLE: NotServed = NotServed {
     verdict: Verdict::Misconfigured,
-    cause: "this replica cannot decrypt the value; see its log",
+    cause: Cow::Borrowed("this replica cannot decrypt the value; see its log"),
 };
 
 /// Decrypts the outputs of a credential. The error is for the log.
@@ -476,13 +498,13 @@ fn empty_upstream(input: &RouteInput) -> Upstream {
 /// The reason for a route whose provider has no credential.
 const NO_CREDENTIAL: NotServed = NotServed {
     verdict: Verdict::Misconfigured,
-    cause: "the provider has no such credential",
+    cause: Cow::Borrowed("the provider has no such credential"),
 };
 
 fn unavailable(why: &NotServed) -> v1::Unavailable {
     v1::Unavailable {
         verdict: encode::verdict(why.verdict).into(),
-        cause: why.cause.to_owned(),
+        cause: why.cause.to_string(),
     }
 }
 

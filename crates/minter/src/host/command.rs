@@ -24,15 +24,21 @@ const OUTPUT_MAX: usize = 256 * 1024;
 /// Maximum error output in bytes.
 const ERROR_OUTPUT_MAX: usize = 4 * 1024;
 
-/// A command in the configuration: `[exec.NAME]`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A command in the configuration: `[exec.commands.NAME]`, or a file in `exec.commands_dir`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CommandLine {
     /// The absolute path of the program, and its arguments. No shell interprets them.
     pub command: Vec<String>,
-    /// The complete environment.
+    /// Its environment, apart from `inherit_env`.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
+    /// The variables that it gets from the replica's own environment.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub inherit_env: Vec<String>,
+    /// The account that its tokens must belong to. A token of any other account is refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
     /// The workspaces whose editors may use it; `*` stands for all.
     #[serde(default = "default_workspaces")]
     pub workspaces: Vec<AllowedWorkspace>,
@@ -57,6 +63,15 @@ impl CommandLine {
         }
     }
 
+    /// The complete environment of the command.
+    pub(crate) fn environment(&self) -> BTreeMap<String, String> {
+        let inherited = self.inherit_env.iter().filter_map(|name| {
+            let value = std::env::var(name).ok()?;
+            Some((name.clone(), value))
+        });
+        inherited.chain(self.env.clone()).collect()
+    }
+
     /// Whether editors of `workspace` may use it; `None` is an editor of all workspaces.
     pub(crate) fn allows(&self, workspace: Option<&Workspace>) -> bool {
         workspace.is_none() || self.workspaces.iter().any(|w| w.allows(workspace))
@@ -68,8 +83,8 @@ pub(crate) struct CommandOutput {
     pub(crate) status: ExitStatus,
     /// Standard output; `None` if it was longer than [`OUTPUT_MAX`].
     pub(crate) output: Option<Zeroizing<Vec<u8>>>,
-    /// The first line of the error output.
-    pub(crate) error_line: String,
+    /// The beginning of the error output.
+    pub(crate) errors: Zeroizing<String>,
 }
 
 /// Why a command has no result.
@@ -97,7 +112,7 @@ pub(crate) async fn run(
     let mut child = Command::new(program)
         .args(arguments)
         .env_clear()
-        .envs(&line.env)
+        .envs(line.environment())
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -125,15 +140,10 @@ pub(crate) async fn run(
     group.has_ended();
     let output = output.map_err(NotRun::Broken)?;
     let error_output = error_output.map_err(NotRun::Broken)?.0;
-    let text = String::from_utf8_lossy(&error_output);
     Ok(CommandOutput {
         status,
         output: (!output.1).then_some(output.0),
-        error_line: text
-            .lines()
-            .find(|l| !l.trim().is_empty())
-            .unwrap_or("")
-            .to_owned(),
+        errors: Zeroizing::new(String::from_utf8_lossy(&error_output).into_owned()),
     })
 }
 

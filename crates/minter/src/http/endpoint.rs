@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use evermint_core::network::is_loopback;
 use serde::{Deserialize, Serialize};
 use url::{Host, Url};
 
@@ -17,7 +18,7 @@ pub(crate) const URL_MAX: usize = 2048;
 /// The reason why a URL may not be used as a token endpoint.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("token endpoint {0}")]
-pub struct EndpointRefused(pub(crate) String);
+pub struct EndpointRefused(pub String);
 
 /// A URL that passed the checks.
 #[derive(Clone, Debug)]
@@ -63,7 +64,7 @@ impl EndpointRules {
         let endpoint = self.check(text)?;
         let listed = || self.patterns.iter().any(|p| p.matches(&endpoint.url));
         // `check` rejects loopback unless it is allowed.
-        let is_loopback = || endpoint.url.host().is_some_and(is_loopback);
+        let is_loopback = || endpoint.url.host_str().is_some_and(is_loopback);
         if fixed.contains(text) || listed() || is_loopback() {
             return Ok(());
         }
@@ -111,7 +112,7 @@ impl EndpointRules {
         let Some(host) = url.host() else {
             return refuse("has no host".to_owned());
         };
-        let is_loopback = is_loopback(host.clone());
+        let is_loopback = is_loopback(&host.to_string());
         match url.scheme() {
             "https" => {}
             "http" if self.addresses.loopback && is_loopback => {}
@@ -140,14 +141,6 @@ impl EndpointRules {
             None => host.to_string(),
         };
         Ok(CheckedEndpoint { url, authority })
-    }
-}
-
-fn is_loopback(host: Host<&str>) -> bool {
-    match host {
-        Host::Domain(name) => name == "localhost",
-        Host::Ipv4(ip) => ip.is_loopback(),
-        Host::Ipv6(ip) => ip.to_canonical().is_loopback(),
     }
 }
 

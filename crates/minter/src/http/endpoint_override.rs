@@ -3,8 +3,9 @@
 use std::str::FromStr;
 
 use derive_more::Display;
+use evermint_core::network::is_loopback;
 use serde::{Deserialize, Serialize};
-use url::{Host, Url};
+use url::Url;
 
 /// Sends requests for one endpoint to another one on loopback:
 /// `https://oauth2.googleapis.com/token=http://127.0.0.1:9400/token`.
@@ -46,12 +47,7 @@ impl FromStr for EndpointOverride {
             plain.then_some(url)
         };
         let endpoint = url(endpoint).ok_or_else(bad)?;
-        let is_loopback = |url: &Url| match url.host() {
-            Some(Host::Ipv4(ip)) => ip.is_loopback(),
-            Some(Host::Ipv6(ip)) => ip.is_loopback(),
-            Some(Host::Domain(name)) => name == "localhost",
-            None => false,
-        };
+        let is_loopback = |url: &Url| url.host_str().is_some_and(is_loopback);
         let by = url(by).filter(is_loopback).ok_or_else(bad)?;
         Ok(Self { endpoint, by })
     }

@@ -9,4 +9,3 @@ pub(crate) mod kubernetes;
 pub(crate) mod resolver;
 pub(crate) mod transport;
 pub(crate) mod web;
-pub(crate) mod webhook;

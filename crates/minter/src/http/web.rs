@@ -1,5 +1,6 @@
 //! Downloads the keys of OpenID providers, with the address rules for issuers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use http::header::{ACCEPT, HeaderValue};
 use tokio::time::Instant;
 
 use crate::config::Config;
+use crate::http::endpoint::EndpointRefused;
 use crate::http::transport::{IssuerRequest, IssuerResponse, NoAnswer, Transport};
 use crate::{ANSWER_MAX, Error};
 
@@ -59,14 +61,45 @@ impl WebClient {
         self.read(request, url).await
     }
 
+    /// Checks that `issuers.allow_endpoints` lists a URL that a user has chosen.
+    ///
+    /// # Errors
+    /// What is wrong with the URL.
+    pub fn check_listed(&self, url: &str) -> Result<(), EndpointRefused> {
+        let host = self.0.rules.check(url)?.authority;
+        self.0.rules.admit(url, &BTreeSet::new()).map_err(|_| {
+            EndpointRefused(format!(
+                "is not allowed: list {host:?} in issuers.allow_endpoints of the replicas"
+            ))
+        })
+    }
+
+    /// Sends a request at most once. The response can have any status.
+    ///
+    /// # Errors
+    /// Why there is no response within `timeout`.
+    pub async fn send_within(
+        &self,
+        timeout: Duration,
+        request: IssuerRequest,
+    ) -> Result<IssuerResponse, NoAnswer> {
+        let deadline = WebDeadline::after(timeout);
+        let mut response = self.0.send(&deadline, request).await;
+
+        // The transport's own texts speak of the deadline of a mint.
+        if let Err(NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause }) = &mut response
+            && deadline.passed()
+        {
+            *cause = format!("no response within {} s", timeout.as_secs());
+        }
+        response
+    }
+
     /// Sends a request, within ten seconds. The response can have any status.
     pub(crate) async fn send(&self, outgoing: IssuerRequest) -> Result<IssuerResponse, String> {
-        let deadline = WebDeadline::after(TIME);
-        let answer = self.0.send(&deadline, outgoing).await;
-        answer.map_err(|no| match no {
+        let response = self.send_within(TIME, outgoing).await;
+        response.map_err(|no| match no {
             NoAnswer::Refused(refused) => format!("the endpoint {}", refused.0),
-            // The texts below mention the mint's deadline.
-            _ if deadline.passed() => format!("no response within {} s", TIME.as_secs()),
             NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,
         })
     }

@@ -73,7 +73,8 @@ pub(crate) fn of(body: &[u8], redactor: &Redactor) -> Option<Account> {
         .or_else(|| in_token("access_token"))
 }
 
-fn claims(jwt: &str) -> Option<Value> {
+/// The claims of a JWT, without a check of its signature.
+pub(crate) fn claims(jwt: &str) -> Option<Value> {
     let payload = jwt.split('.').nth(1)?.trim_end_matches('=');
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(payload).ok()?).ok()
 }

@@ -156,7 +156,7 @@ mod tests {
 
     fn login(rules: LoginRules) -> BrowserLogin {
         let material = BTreeMap::from([("audience".to_owned(), "api".to_owned())]);
-        let request = LoginRequest::new(vec!["a".to_owned(), "b".to_owned()], rules, &material);
+        let request = LoginRequest::new(vec!["a".to_owned(), "b".to_owned()], rules, &material, "");
         BrowserLogin::new(&[7; 64], REDIRECT, request)
     }
 

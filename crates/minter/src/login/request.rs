@@ -14,13 +14,14 @@ pub struct LoginRequest {
 }
 
 impl LoginRequest {
-    /// A login for a refresh with this public material. Its audience and resource become parameters.
+    /// A login for a refresh with this public material and this token endpoint. Its audience and resource become parameters.
     pub fn new(
         scopes: Vec<String>,
         mut rules: LoginRules,
         material: &BTreeMap<String, String>,
+        token_url: &str,
     ) -> Self {
-        rules.add_target(material);
+        rules.add_target(material, token_url);
         Self { scopes, rules }
     }
 

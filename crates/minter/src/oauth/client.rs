@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use evermint_core::identity::Identity;
 use evermint_core::mint::{Failure, FailureClass};
+use evermint_core::profile::known_issuer::takes_resource;
 use evermint_core::refresh::RETRY_AFTER_MAX_MS;
 use evermint_core::secret::Secret;
 use evermint_core::strategy::Strategy;
@@ -335,7 +336,10 @@ pub(crate) async fn request(
             .add("scope", attempt.config.scopes.join(separator));
     }
     request.form.add_some("audience", material.get("audience"));
-    request.form.add_some("resource", material.get("resource"));
+    // Without its resource, a narrowed token would silently be a wide one, so the issuer has to see that and refuse it.
+    if takes_resource(&entra::token_url(attempt)) || attempt.config.narrowing.is_some() {
+        request.form.add_some("resource", material.get("resource"));
+    }
     Ok(request)
 }
 

@@ -10,7 +10,7 @@ use crate::http::endpoint::EndpointRefused;
 use crate::material::FieldError;
 
 pub(crate) mod aws;
-mod exec;
+pub(crate) mod exec;
 mod external;
 mod github_app_installation;
 pub(crate) mod google;

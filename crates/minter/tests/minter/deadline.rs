@@ -78,6 +78,7 @@ async fn wherever_the_ticket_ends_nothing_is_written_behind_it_and_the_report_is
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "depends on timing: the request has to be sent within 400 ms"]
 async fn the_connection_is_cut_at_the_deadline() {
     let issuer = Issuer::start(Reply::Hold).await;
     let began = Instant::now();

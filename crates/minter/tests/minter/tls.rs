@@ -49,6 +49,25 @@ async fn an_issuer_of_a_trusted_authority_is_used() {
     assert_eq!(minted.unwrap().token.expose(), b"at-1");
 }
 
+#[tokio::test]
+async fn an_authority_that_is_added_to_the_file_is_trusted_without_a_restart() {
+    let (former, _) = authority("127.0.0.1");
+    let (ca, tls) = authority("127.0.0.1");
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(file.path(), &former).expect("it is writable");
+    let minter = minter(|c| {
+        c.ca_certificates = vec![former.clone()];
+        c.ca_files = vec![file.path().to_owned()];
+    });
+    let issuer = Issuer::start_tls(Reply::Raw(json(200, TOKEN)), tls).await;
+    let refused = refresh(&minter, &issuer.url, Deadline::after(20_000)).await;
+    assert!(refused.is_err());
+
+    std::fs::write(file.path(), format!("{former}{ca}")).expect("it is writable");
+    let minted = refresh(&minter, &issuer.url, Deadline::after(20_000)).await;
+    assert_eq!(minted.unwrap().token.expose(), b"at-1");
+}
+
 /// `openssl req -x509` marks a certificate as a CA.
 #[tokio::test]
 async fn a_self_signed_issuer_is_used_once_the_remedy_is_followed() {

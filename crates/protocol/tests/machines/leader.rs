@@ -82,7 +82,7 @@ fn a_ticket_ends_one_ttl_after_the_leader_saw_it() {
 }
 
 #[test]
-fn a_new_leader_waits_a_whole_ttl_however_old_the_ticket_is() {
+fn a_leader_that_has_just_started_waits_a_whole_ttl_however_old_the_ticket_is() {
     let mut world = World::new();
     world.assign(ME);
     world.grant(7);
@@ -100,8 +100,67 @@ fn a_new_leader_waits_a_whole_ttl_however_old_the_ticket_is() {
     );
     assert_eq!(leader.next_wake(), None);
     leader.became_leader(&world.state, T0 + TTL * 2);
-    assert_eq!(leader.tick(&world.state, T0 + TTL * 2), []);
-    assert_eq!(leader.tick(&world.state, T0 + TTL * 3), [expire(7)]);
+    assert_eq!(leader.tick(&world.state, T0 + TTL * 2), [expire(7)]);
+}
+
+#[test]
+fn a_new_leader_continues_the_timers_that_it_started_as_a_follower() {
+    let mut world = World::new();
+    world.assign(ME);
+    world.grant(7);
+    let mut leader = Leader::new(LOST);
+    leader.applied(&world.state, T0);
+
+    leader.became_leader(&world.state, T0 + TTL - Duration::from_secs(1));
+
+    let just_before = T0 + TTL - Duration::from_millis(1);
+    assert_eq!(leader.tick(&world.state, just_before), []);
+    assert_eq!(leader.tick(&world.state, T0 + TTL), [expire(7)]);
+}
+
+#[test]
+fn the_ticket_of_a_restarted_owner_is_measured_by_the_cluster_clock_but_keeps_its_margin() {
+    const MARGIN: Duration = Duration::from_secs(10);
+    let restarted = Identity {
+        session: SessionId(99),
+        ..ME
+    };
+
+    for (owner, age, time_left) in [
+        (restarted, TTL / 2, TTL / 2),
+        (restarted, TTL * 100, MARGIN),
+        (ME, TTL * 100, TTL),
+    ] {
+        let mut world = World::new();
+        world.assign(ME);
+        world.grant(7);
+        let mut leader = elected_leader(&world);
+
+        heartbeat(&mut leader, &[owner], T0);
+        leader.review_orphaned_tickets(&world.state, T0, || Some(world.clock + age));
+
+        let mut expires_at = |now| leader.tick(&world.state, now).contains(&expire(7));
+        assert!(!expires_at(T0 + time_left - Duration::from_millis(1)));
+        assert!(expires_at(T0 + time_left));
+    }
+}
+
+#[test]
+fn an_original_gets_its_shards_back_when_its_copy_has_fallen_silent() {
+    let copy = Identity {
+        session: SessionId(99),
+        ..ME
+    };
+    let mut world = World::new();
+    let mut leader = elected_leader(&world);
+    heartbeat(&mut leader, &[ME, copy, OTHER, THIRD], T0);
+    settle(&mut leader, &mut world, T0);
+
+    let later = T0 + LOST;
+    heartbeat(&mut leader, &[ME, OTHER, THIRD], later);
+    settle(&mut leader, &mut world, later);
+
+    assert!(owners(&world).contains_key(&(ME.replica, ME.session)));
 }
 
 #[test]

@@ -780,3 +780,26 @@ fn a_journal_without_a_response_ends_the_wait_for_it() {
     assert!(again.answer().is_empty());
     assert!(again.world.token().doubt().unwrap().is_lost());
 }
+
+#[test]
+fn the_only_voter_spends_a_single_use_token_five_seconds_after_it_has_resumed() {
+    let mut bench = Bench::new();
+    let mut facts = bench.facts();
+    facts.wait_after_resume(bench.world.clock);
+    bench.lagging = Some(facts);
+
+    assert!(bench.step(Event::Changed).is_empty());
+    bench.wait(4_999);
+    assert!(bench.step(Event::Woken).is_empty());
+    assert_eq!(bench.sleep(), ["grant-ticket"]);
+}
+
+#[test]
+fn a_token_that_was_stored_after_the_only_voter_resumed_does_not_wait() {
+    let mut bench = Bench::new();
+    let mut facts = bench.facts();
+    facts.wait_after_resume(bench.world.clock.minus(Duration::from_millis(1)));
+    bench.lagging = Some(facts);
+
+    assert_eq!(bench.step(Event::Changed), ["grant-ticket"]);
+}

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
-use evermint_runtime::{Defect, has_defect};
+use evermint_failpoint::{Defect, has_defect};
 
 use crate::local::Local;
 use crate::raft::instance::membership;

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use evermint_core::id::ReplicaId;
 use evermint_core::lineage::History;
 use evermint_core::state::State;
+use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::voters::majority;
-use evermint_runtime::{Defect, has_defect};
 
 use crate::error::{Error, replica_list};
 use crate::membership::survey::{Findings, PeerHistory};

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use evermint_core::id::ReplicaId;
+use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::progress::is_quorum;
-use evermint_runtime::{Defect, has_defect};
 
 /// Number of stored digests, one for each batch of entries that a follower may be behind.
 const KEPT: usize = 4_096;

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use evermint_core::command::{Command, ExpireTicket};
 use evermint_core::state::State;
-use evermint_failpoint::{Bug, Point, planted, reach};
+use evermint_failpoint::{Defect, Point, has_defect, reach};
 use evermint_protocol::leader::Leader;
-use evermint_runtime::{Defect, has_defect};
 use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver as _;
 
@@ -50,7 +49,7 @@ pub(crate) async fn run(local: Arc<Local>) {
             }
             (leader.tick(&state, now), leader.next_wake())
         });
-        if planted(Bug::NoTicketCheck) && leading.is_some() {
+        if has_defect(Defect::NoTicketFencing) && leading.is_some() {
             commands.extend(tickets_elsewhere(&state));
         }
         for command in commands {
@@ -104,7 +103,7 @@ fn points(command: &Command) -> Option<(Point, Point, String)> {
     }
 }
 
-/// [`Bug::NoTicketCheck`]: ends every ticket whose shard was assigned to another replica, at once.
+/// [`Defect::NoTicketFencing`]: ends every ticket whose shard was assigned to another replica, at once.
 fn tickets_elsewhere(state: &State) -> Vec<Command> {
     let elsewhere = state.ticketed().filter_map(|credential| {
         let ticket = credential.ticket()?;

@@ -8,9 +8,7 @@ use evermint_core::id::TicketId;
 use openraft::EntryPayload;
 
 use crate::error::Error;
-use crate::storage::durable::{
-    Damage, Hold, StoreError, SyncPolicy, bytes_in, create_dir, remove, slots,
-};
+use crate::storage::durable::{Damage, Hold, StoreError, bytes_in, create_dir, remove, slots};
 use crate::storage::format::{
     CHECKPOINT, DAMAGED_LOG, ERASED, FORMAT, GUARD, IDENTITY, LOG, LOST_DATA, MEMBER, STORE,
     check_format,
@@ -55,14 +53,13 @@ impl DataDir {
     /// As [`Node::start`](crate::Node::start).
     pub(crate) async fn open(path: &Path, cache: u64, clock: SharedClock) -> Result<Self, Error> {
         let path = path.to_owned();
-        blocking(move || Self::open_blocking(&path, cache, SyncPolicy::Durable, clock)).await
+        blocking(move || Self::open_blocking(&path, cache, clock)).await
     }
 
     /// As [`open`](Self::open). Blocks.
     pub(crate) fn open_blocking(
         path: &Path,
         cache: u64,
-        policy: SyncPolicy,
         clock: SharedClock,
     ) -> Result<Self, Error> {
         check_format(path)?;
@@ -92,7 +89,7 @@ impl DataDir {
         }
         let open_log = || {
             legacy::upgrade(path, cache, &hold)?;
-            LogStore::open(&path.join(LOG), &path.join(GUARD), policy, hold.clone())
+            LogStore::open(&path.join(LOG), &path.join(GUARD), hold.clone())
         };
         let mut log = match (open_log(), identity.member) {
             (Err(StoreError::Damaged(damage)), Some(me)) if !legacy::is_used(path) => {

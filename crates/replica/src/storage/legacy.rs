@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use crate::raft::Entry;
 use crate::raft::stored::{StoredLogId, entry, payload_bytes};
 use crate::storage::durable::{
-    Damage, Hold, Store, StoreError, SyncPolicy, Table, copy, lock_shared, remove, slots,
+    Damage, Hold, Store, StoreError, Table, copy, lock_shared, remove, slots,
 };
 use crate::storage::format::{CHECKPOINT, FORMAT, GUARD, LOG, LOG_IN_SLED, STORE};
 use crate::storage::log::guard::GuardClaims;
@@ -89,7 +89,7 @@ fn convert(dir: &Path, cache: u64, guarded: &GuardClaims, hold: &Hold) -> Result
     }
     entries.retain(|entry| Some(entry.log_id.index) > purged);
     scan::create(&dir.join(LOG), &head, &entries)?;
-    scan::scan(&dir.join(LOG), guarded, SyncPolicy::Durable, drop)?;
+    scan::scan(&dir.join(LOG), guarded, drop)?;
 
     let stored = StoredState::read(store)?;
     let checkpoint = Checkpoint::new(&dir.join(CHECKPOINT), head.installation, hold.clone());
@@ -103,7 +103,7 @@ pub(crate) fn downgrade(dir: &Path, cache: u64) -> Result<(), StoreError> {
     let hold = Hold::lock(dir)?;
     let guarded = GuardClaims::read(&dir.join(GUARD))?;
     let mut records = Vec::new();
-    let log = scan::scan(&dir.join(LOG), &guarded, SyncPolicy::Durable, |entry| {
+    let log = scan::scan(&dir.join(LOG), &guarded, |entry| {
         let id = StoredLogId::from(entry.log_id);
         let leader = [id.term, id.leader].map(u64::to_be_bytes);
         let value = [leader.as_flattened(), &payload_bytes(&entry)].concat();

@@ -8,8 +8,8 @@ use evermint_core::command::{Command, NoteClockJump};
 use evermint_core::id::ReplicaId;
 use evermint_core::time::UnixMs;
 use evermint_core::version::Feature;
+use evermint_failpoint::{Defect, has_defect};
 use evermint_protocol::clock::majority;
-use evermint_runtime::{Defect, has_defect};
 
 use crate::network::peer_status::PeerStatus;
 use crate::raft::instance::{Raft, membership};

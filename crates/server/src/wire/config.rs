@@ -52,11 +52,14 @@ pub(crate) fn issuers(
         host_identity: settings.issuers_host_identity.clone(),
         host_variables,
         commands: settings.exec_commands.clone(),
+        commands_dir: settings.exec_commands_dir.clone(),
+        ignores_proxy_variable: proxies::is_ignored(&settings.issuers_proxies),
         proxies: proxies::read(
             &settings.issuers_proxies,
             settings.issuers_proxy_credentials_file.as_deref(),
         )?,
         ca_certificates: ca_certificates.collect::<Result<_>>()?,
+        ca_files: settings.issuers_ca_files.clone(),
         concurrency: settings.issuers_concurrency,
         requests_per_minute: settings.issuers_requests_per_minute,
         ..evermint_minter::Config::default()

@@ -73,7 +73,7 @@ impl RefreshPolicy for Policy {
 pub(super) struct MinterWeb(
     pub(super) Arc<evermint_minter::WebClient>,
     pub(super) Option<evermint_minter::KubernetesApi>,
-    pub(super) Arc<evermint_minter::WebhookClient>,
+    pub(super) Arc<crate::webhooks::WebhookClient>,
 );
 
 #[async_trait]

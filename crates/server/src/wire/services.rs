@@ -10,7 +10,7 @@ use evermint_client::Snapshot;
 use evermint_core::port::StateView;
 use evermint_environment::RemoteAgent;
 use evermint_gateway::{AuditExport, LocalApi, Ports, ProgramSetting, RaftStatus};
-use evermint_minter::{HttpMinter, KubernetesApi, WebClient, WebhookClient};
+use evermint_minter::{HttpMinter, KubernetesApi, WebClient};
 use evermint_replica::{Node, SystemClock};
 use evermint_seal::Keyring;
 use tokio::net::TcpListener;
@@ -32,6 +32,7 @@ use crate::telemetry::audit_export::{Exported, Exporter};
 use crate::telemetry::metered::{Metered, Metrics};
 use crate::telemetry::traces::Traces;
 use crate::webhooks::Courier;
+use crate::webhooks::WebhookClient;
 
 /// Longest wait for running mints when a replica stops. The unit and the chart in `deploy` wait longer.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(30);

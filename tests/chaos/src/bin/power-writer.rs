@@ -8,38 +8,38 @@ use std::io::Write as _;
 use std::path::Path;
 
 use anyhow::{Context as _, bail};
+use evermint_failpoint::{Defect, plant_defects};
+use evermint_replica::Error;
 use evermint_replica::testing::{BareStore, Contents};
-use evermint_replica::{Error, SyncPolicy};
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> anyhow::Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let args: Vec<&str> = args.iter().map(String::as_str).collect();
     match args[..] {
-        ["write", "durable", dir] => Box::pin(write(Path::new(dir), SyncPolicy::Durable)).await,
+        ["write", "durable", dir] => Box::pin(write(Path::new(dir))).await,
         ["write", "flush-only", dir] => {
-            Box::pin(write(Path::new(dir), SyncPolicy::FlushOnly)).await
+            plant_defects(|defect| defect == Defect::NoLogSync);
+            Box::pin(write(Path::new(dir))).await
         }
         ["write", "large", dir] => Box::pin(write_large(Path::new(dir))).await,
-        ["check", dir] => {
-            match Box::pin(BareStore::open(Path::new(dir), SyncPolicy::Durable)).await {
-                Ok(store) => {
-                    say(&show(store.contents()))?;
-                    Box::pin(store.close()).await;
-                    Ok(())
-                }
-                Err(Error::Damaged(damage)) => say(&format!("damaged: {damage}")),
-                Err(e) => Err(e).context("open"),
+        ["check", dir] => match Box::pin(BareStore::open(Path::new(dir))).await {
+            Ok(store) => {
+                say(&show(store.contents()))?;
+                Box::pin(store.close()).await;
+                Ok(())
             }
-        }
+            Err(Error::Damaged(damage)) => say(&format!("damaged: {damage}")),
+            Err(e) => Err(e).context("open"),
+        },
         _ => bail!("usage: power-writer write durable|flush-only|large DIR | check DIR"),
     }
 }
 
 /// Writes entries of many sizes, alone and in groups; votes, truncations, created and installed snapshots,
 /// and purges.
-async fn write(dir: &Path, policy: SyncPolicy) -> anyhow::Result<()> {
-    let mut store = BareStore::open(dir, policy).await?;
+async fn write(dir: &Path) -> anyhow::Result<()> {
+    let mut store = BareStore::open(dir).await?;
     for step in 0_u64.. {
         let bytes = [30, 300, 3_000, 9_000][step as usize % 4];
         store.append(1 + step % 5, bytes).await?;
@@ -66,7 +66,7 @@ async fn write(dir: &Path, policy: SyncPolicy) -> anyhow::Result<()> {
 /// Repeats heavy writes, a checkpoint, a purge and the installation of a snapshot, with a state of 100 MB.
 async fn write_large(dir: &Path) -> anyhow::Result<()> {
     const BYTES: usize = 60_000;
-    let mut store = BareStore::open(dir, SyncPolicy::Durable).await?;
+    let mut store = BareStore::open(dir).await?;
     store.grow(1_700, BYTES).await?;
     say(&show(store.contents()))?;
     loop {

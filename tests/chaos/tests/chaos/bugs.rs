@@ -16,7 +16,7 @@ use evermint_chaos::operator::Operator;
 use evermint_chaos::run::directed;
 use evermint_chaos::settings::{SPARES, Settings};
 use evermint_chaos::world::{Credential, World};
-use evermint_failpoint::{Bug, FailpointAction, Point};
+use evermint_failpoint::{Defect, FailpointAction, Point};
 use evermint_harness::{evermint_failpoints, say};
 use evermint_issuer::{Fault, Mode, Release};
 use tokio::time::sleep;
@@ -31,7 +31,7 @@ const DOUBT: Duration = Duration::from_secs(90);
 
 /// Runs a script with a defect that violates `promise`, and without it.
 async fn is_caught(
-    bug: Bug,
+    bug: Defect,
     promise: &str,
     script: impl AsyncFn(Arc<World>) -> Result<(), String>,
 ) {
@@ -46,7 +46,7 @@ async fn is_caught(
 
 /// Runs the script and returns the violations as text.
 async fn broken(
-    bug: Option<Bug>,
+    bug: Option<Defect>,
     script: &impl AsyncFn(Arc<World>) -> Result<(), String>,
 ) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
@@ -111,7 +111,7 @@ async fn minted(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
-    is_caught(Bug::AckBeforeFlush, "G4", async |world| {
+    is_caught(Defect::AckBeforeFlush, "G4", async |world| {
         let places = || world.members().map(|place| &world.places[place]);
         let members: Vec<Place> = world.members().collect();
         // No other operator writes to it, which would hide the loss.
@@ -155,7 +155,7 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ticket_that_does_not_keep_others_out_is_caught() {
-    is_caught(Bug::NoTicketCheck, "G2", async |world| {
+    is_caught(Defect::NoTicketFencing, "G2", async |world| {
         let (credential, owner) = replayable(&world).await?;
         let status = world.refresh_status(&credential).await.ok_or("no status")?;
         world.strict.hold_before(&credential.client).await;
@@ -180,7 +180,7 @@ async fn a_ticket_that_does_not_keep_others_out_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bundle_older_than_one_that_was_seen_is_caught() {
-    is_caught(Bug::NoReadBarrier, "G6", async |world| {
+    is_caught(Defect::NoReadBarrier, "G6", async |world| {
         let leader = world.leader().ok_or("no leader")?;
         let behind = world.members().find(|place| *place != leader);
         let behind = behind.ok_or("no follower")?;
@@ -204,7 +204,7 @@ async fn a_bundle_older_than_one_that_was_seen_is_caught() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_value_past_its_end_is_caught() {
-    is_caught(Bug::NoExpiry, "G7", async |world| {
+    is_caught(Defect::NoExpiry, "G7", async |world| {
         let (credential, _) = replayable(&world).await?;
         let status = world.refresh_status(&credential).await.ok_or("no status")?;
         let lifetime = Duration::from_secs(6);
@@ -237,5 +237,5 @@ async fn a_value_past_its_end_is_caught() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_event_that_is_dropped_after_a_refusal_is_caught() {
     // The users and their app are part of each run.
-    is_caught(Bug::RefusedEventDropped, "events", async |_| Ok(())).await;
+    is_caught(Defect::RefusedEventDropped, "events", async |_| Ok(())).await;
 }

@@ -215,6 +215,7 @@ fn only_crates_with_io_have_failpoints() {
         "evermint-harness",
         "evermint-gateway",
         "evermint-replica",
+        "evermint-replica-sim",
         "evermint-server",
     ];
     for importer in importers(&graph(), "evermint-failpoint") {

@@ -43,24 +43,34 @@ fn no_build_has_test_features_unless_it_asks_for_them() {
             assert!(!features.contains(feature), "{args:?}: {features}");
         }
     }
-    assert!(!features(&["--package", "evermint"]).contains("simulation"));
+    for feature in ["defects", "simulation", "testing"] {
+        let release = features(&["--package", "evermint"]);
+        assert!(!release.contains(feature), "{release}");
+    }
     let armed = features(&["--package", "evermint", "--features", "failpoints"]);
     let has_all = TEST_FEATURES.iter().all(|feature| armed.contains(feature));
     assert!(has_all, "the test cannot fail");
 }
 
 #[test]
-fn releases_are_built_without_features() {
+fn releases_are_built_with_no_feature_but_the_allocator() {
     let read = |file: &str| fs::read_to_string(root().join(file)).unwrap();
     let package = read("deploy/package");
     let builds: Vec<&str> = package
         .lines()
-        .filter(|line| line.contains("cargo build"))
+        .filter(|line| line.contains("cargo build") || line.contains("maturin build"))
         .collect();
-    assert_eq!(
-        builds,
-        ["cargo build --profile \"$profile\" --locked -p evermint"]
+    assert!(
+        matches!(builds[..], [build] if build.contains("--locked") && !build.contains("features")),
+        "{builds:?}"
     );
+    let wheel = read("deploy/wheel/pyproject.toml");
+    let chosen: Vec<&str> = wheel
+        .lines()
+        .filter(|line| line.contains("features"))
+        .collect();
+    assert_eq!(chosen, [r#"features = ["evermint-process/jemalloc"]"#]);
+
     for file in ["deploy/package", "deploy/Dockerfile", "deploy/compose.yaml"] {
         let text = read(file).to_lowercase();
         assert!(!text.contains("failpoint"), "{file}");

@@ -116,6 +116,15 @@ impl Bearer {
 }
 
 impl Gateways {
+    /// The directory of the personal replica, if the calls go to that replica.
+    pub(crate) fn personal_replica(&self) -> Option<personal::ReplicaDirectory> {
+        personal::ReplicaDirectory::personal().filter(|replica| {
+            let token_file = self.token_file.as_deref();
+            let mut gateways = self.endpoints.iter();
+            gateways.all(|gateway| replica.is_target(&gateway.url, token_file))
+        })
+    }
+
     /// Creates the clients, without connecting.
     pub fn new(args: &ClientArgs) -> Result<Self> {
         let bearer = Bearer::of(args.admin_token_file.as_deref())?;

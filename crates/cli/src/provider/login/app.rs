@@ -55,7 +55,7 @@ pub struct AppArgs {
     /// support it. Default: EVERMINT_CLIENT_METADATA_URL.
     #[arg(long, requires = "discover", value_name = "URL")]
     client_metadata_url: Option<String>,
-    /// With --discover: continue even if the issuer's metadata does not announce PKCE, as at Microsoft Entra.
+    /// With --discover: continue even if the issuer's metadata does not announce PKCE.
     #[arg(long, requires = "discover")]
     assume_pkce: bool,
 }
@@ -101,7 +101,7 @@ impl AppArgs {
             credentials: login.credentials,
             refresh: Some(v1::ConfigureRefreshRequest {
                 revoke_url: revoke_url.unwrap_or_default(),
-                replay: self.replay_policy,
+                replay: self.replay_policy.or(draft.replay),
                 ..login.refresh.unwrap_or_default()
             }),
             ..Default::default()

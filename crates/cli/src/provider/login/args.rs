@@ -58,7 +58,7 @@ pub struct LoginArgs {
     /// support it. Default: EVERMINT_CLIENT_METADATA_URL.
     #[arg(long, value_name = "URL")]
     pub(super) client_metadata_url: Option<String>,
-    /// With --discover: log in even if the issuer's metadata does not announce PKCE, as at Microsoft Entra.
+    /// With --discover: log in even if the issuer's metadata does not announce PKCE.
     #[arg(long)]
     pub(super) assume_pkce: bool,
     /// With --discover: get tokens without a user, by oauth2-client-credentials or oauth2-jwt-bearer.

@@ -2,19 +2,22 @@
 
 use anyhow::{Result, anyhow};
 use evermint_core::mint::FailureKind;
-use evermint_core::strategy::Strategy;
+use evermint_core::profile::RefreshSpec;
+use evermint_core::profile::known_issuer::takes_resource;
+use evermint_core::strategy::{ReplayPolicy, Strategy};
 use evermint_minter::{
-    Config, Discovered, IssuerMetadata, OFFLINE_ACCESS, RedirectUri, WebClient,
-    check_client_metadata_url,
+    Config, Discovered, IssuerMetadata, RedirectUri, WebClient, check_client_metadata_url,
 };
 use evermint_process::exit::{advised, usage};
 use evermint_process::proxies;
 use evermint_process::stdio::note;
+use evermint_proto::v1;
 use url::Url;
 
 use super::args::{Flow, LoginArgs};
 use super::browser::Redirect;
 use super::draft::{Draft, setting, words};
+use super::issuer_rules::IssuerRules;
 use crate::refresh::mint_outcome::has_cause;
 
 const CLIENT_ID: &str = "client_id";
@@ -63,8 +66,9 @@ pub(super) async fn discover(
         ));
     }
 
+    let rules = IssuerRules::of(issuer);
     let has_user = draft.spec.strategy == Strategy::OAuth2RefreshToken;
-    if has_user && flow == Flow::Redirect && !found.has_pkce() {
+    if has_user && flow == Flow::Redirect && !found.has_pkce() && !rules.has_pkce() {
         let methods = &issuer.code_challenge_methods_supported;
         let may_assume_pkce = methods.is_empty() && (args.assume_pkce || is_same_issuer);
         if !may_assume_pkce {
@@ -72,7 +76,7 @@ pub(super) async fn discover(
                 format!(
                     "the issuer of {server} does not announce PKCE with S256, which MCP requires"
                 ),
-                "if its metadata only lacks code_challenge_methods_supported, as at Microsoft Entra, add --assume-pkce",
+                "if its metadata only lacks code_challenge_methods_supported, add --assume-pkce",
             ));
         }
     }
@@ -82,15 +86,20 @@ pub(super) async fn discover(
     } else {
         Vec::new()
     };
-    let mut scopes = scopes(args, &found, &old_scopes);
+    let resource = draft.given(RESOURCE).unwrap_or(&found.resource);
+    let listed = rules.server_scopes(&found.scopes, resource, draft.spec.strategy);
+    let mut scopes = scopes(args, &listed, &old_scopes);
     if has_user {
-        issuer.add_offline_access(&mut scopes);
+        rules.ask_for_offline_access(&mut scopes);
     }
     draft.set_scopes(&scopes);
 
     describe_server(draft, server, &found);
     if has_user {
-        set_pages(draft, &found, flow)?;
+        set_pages(draft, issuer, &rules, flow)?;
+    }
+    if let Some(login) = rules.login.as_ref().filter(|_| has_user && !is_same_issuer) {
+        use_defaults_of(login, draft, flow);
     }
 
     let client = Client {
@@ -112,12 +121,12 @@ pub(super) async fn discover(
 
 /// The scopes of the login. A later login keeps the `old` ones (step-up), unless it starts anew with `--discover` and
 /// `--scope`.
-fn scopes(args: &LoginArgs, found: &Discovered, old: &[String]) -> Vec<String> {
+fn scopes(args: &LoginArgs, listed: &[String], old: &[String]) -> Vec<String> {
     let (old, more) = match (args.discover.is_some(), args.scope.is_empty()) {
         (true, false) => (&[][..], &args.scope[..]),
         (false, false) => (old, &args.scope[..]),
         (false, true) if !old.is_empty() => (old, &[][..]),
-        (_, true) => (old, &found.scopes[..]),
+        (_, true) => (old, listed),
     };
     let mut scopes = old.to_vec();
     for scope in more.iter().flat_map(|text| words(Some(text.as_str()))) {
@@ -154,8 +163,31 @@ fn describe_server(draft: &mut Draft, server: &Url, found: &Discovered) {
     }
 }
 
-fn set_pages(draft: &mut Draft, found: &Discovered, flow: Flow) -> Result<()> {
-    let issuer = &found.issuer;
+/// Gives the first login at a known issuer the replay policy and the redirect URI of that issuer's profile.
+fn use_defaults_of(login: &RefreshSpec, draft: &mut Draft, flow: Flow) {
+    if login.replay == ReplayPolicy::Safe {
+        draft.replay = Some(v1::ReplayPolicy {
+            kind: v1::replay_policy::Kind::Safe.into(),
+            grace_ms: 0,
+        });
+    }
+
+    let has_preference = !login.login.redirect_uris.is_empty();
+    if has_preference
+        && flow == Flow::Redirect
+        && draft.setting(setting::REDIRECT_URI).is_none()
+        && let Some(uri) = RedirectUri::usual(&login.login)
+    {
+        draft.set(setting::REDIRECT_URI, uri.to_string());
+    }
+}
+
+fn set_pages(
+    draft: &mut Draft,
+    issuer: &IssuerMetadata,
+    rules: &IssuerRules<'_>,
+    flow: Flow,
+) -> Result<()> {
     if issuer.authorization_endpoint.is_empty() && flow == Flow::Redirect {
         return Err(advised(
             format!("the issuer {:?} has no login page", issuer.issuer),
@@ -164,12 +196,13 @@ fn set_pages(draft: &mut Draft, found: &Discovered, flow: Flow) -> Result<()> {
     }
 
     if let Ok(mut page) = Url::parse(&issuer.authorization_endpoint) {
-        if let Some(resource) = draft.given(RESOURCE) {
+        if let Some(resource) = draft.given(RESOURCE)
+            && takes_resource(&issuer.token_endpoint)
+        {
             page.query_pairs_mut().append_pair(RESOURCE, resource);
         }
-        if draft.scopes().iter().any(|scope| scope == OFFLINE_ACCESS) {
-            // Without it, issuers may ignore the scope.
-            page.query_pairs_mut().append_pair("prompt", "consent");
+        for (name, value) in rules.page_parameters(&draft.scopes()) {
+            page.query_pairs_mut().append_pair(&name, &value);
         }
         draft.set(setting::PAGE, page);
     }

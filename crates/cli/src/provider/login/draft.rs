@@ -33,6 +33,8 @@ pub(super) struct Draft {
     /// The token endpoint, if it is given or discovered.
     pub token_url: Option<String>,
     pub revoke_url: Option<String>,
+    /// The replay policy, if discovery has found an issuer whose policy is known.
+    pub replay: Option<v1::ReplayPolicy>,
     /// Whether the stored client, with its secrets, gives way to another one.
     pub has_new_client: bool,
     /// Whether the cluster receives the redirect.
@@ -108,6 +110,7 @@ impl Draft {
             forgotten: Vec::new(),
             token_url: args.token_url.clone(),
             revoke_url: args.revoke_url.clone(),
+            replay: None,
             has_new_client: false,
             is_hosted: false,
         };
@@ -276,6 +279,7 @@ impl Draft {
                 strategy: self.spec.strategy.to_string(),
                 token_url: self.token_url.clone().unwrap_or_default(),
                 revoke_url: self.revoke_url.clone().unwrap_or_default(),
+                replay: self.replay,
                 ..Default::default()
             }),
             ..Default::default()

@@ -15,6 +15,7 @@ use url::Url;
 use super::args::PageOpener;
 use super::browser::Redirect;
 use super::draft::{Draft, setting};
+use super::issuer_rules::IssuerRules;
 
 const TOKEN_URL: &str = "idp_token_url";
 const CLIENT_ID: &str = "idp_client_id";
@@ -79,12 +80,10 @@ pub(super) async fn log_in(
 
     let mut request = LoginRequest::default();
     request.scopes.push("openid".to_owned());
-    provider.add_offline_access(&mut request.scopes);
-    if request.scopes.len() > 1 {
-        // Without it, issuers may ignore the scope for a refresh token.
-        let parameters = &mut request.rules.parameters;
-        parameters.insert("prompt".to_owned(), "consent".to_owned());
-    }
+    let rules = IssuerRules::of(&provider);
+    rules.ask_for_offline_access(&mut request.scopes);
+    let parameters = rules.page_parameters(&request.scopes);
+    request.rules.parameters.extend(parameters);
 
     let uri = Redirect::select(draft.setting(setting::REDIRECT_URI), &request.rules)?;
     let redirect = Redirect::announce(uri).await?;

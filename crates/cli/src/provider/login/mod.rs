@@ -8,6 +8,7 @@ pub(crate) mod discover;
 mod draft;
 mod hosted;
 mod identity_provider;
+mod issuer_rules;
 
 use std::process::ExitCode;
 
@@ -19,6 +20,7 @@ use browser::Redirect;
 use discover::{Discovery, here};
 use draft::{Draft, setting};
 use evermint_core::credential::RefreshConfig;
+use evermint_core::login_material::LoginMaterial;
 use evermint_core::profile::Profile;
 use evermint_core::profile::login::ExpectedIssuer;
 use evermint_core::profile::refresh::RefreshRequest;
@@ -198,12 +200,20 @@ async fn log_in(
         .plan(&draft.spec, &plan.config, values)
         .login
         .rules;
-    let request = LoginRequest::new(plan.scopes.clone(), rules, &plan.material);
+    let request = LoginRequest::new(plan.scopes.clone(), rules, &plan.material, &plan.token_url);
 
     let grant = match flow {
         Flow::Device => on_device(draft, &plan, &request).await?,
         Flow::Redirect => in_browser(args, draft, &plan, request, discovery).await?,
     };
+
+    if let LoginMaterial::AccessToken(token) = LoginMaterial::parse(&grant.material)
+        && token.expires_at.is_some()
+    {
+        note(
+            "warning: the issuer gave no refresh token, so this login ends with its access token; many issuers give one with --scope offline_access",
+        );
+    }
 
     draft.connect(&grant.connection, &plan.config)?;
     draft.offer(

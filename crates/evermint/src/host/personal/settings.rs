@@ -14,9 +14,9 @@ use toml_edit::DocumentMut;
 
 /// Options that would make it something other than the single local replica in `~/.evermint`.
 #[rustfmt::skip]
-const FIXED: [&str; 14] = [
-    "admin_token_file", "api_tls_cert", "api_tls_key", "bootstrap_expect", "config", "context", "data_dir", "gateway",
-    "insecure_network", "join_token_file", "kek_command", "kek_file", "leave", "peers",
+const FIXED: [&str; 15] = [
+    "admin_token_file", "api_tls_cert", "api_tls_key", "bootstrap_expect", "config", "context", "data_dir",
+    "exec_commands_dir", "gateway", "insecure_network", "join_token_file", "kek_command", "kek_file", "leave", "peers",
 ];
 
 /// The options of `serve` that the help of `up` lists.
@@ -69,6 +69,7 @@ pub(super) fn load(replica: &ReplicaDirectory, args: ServeArgs) -> Result<Settin
 fn with_fixed(replica: &ReplicaDirectory, settings: Settings) -> Settings {
     Settings {
         data_dir: replica.data_dir(),
+        exec_commands_dir: Some(replica.commands_dir()),
         kek_file: Some(replica.kek_file()),
         kek_command: Vec::new(),
         admin_token_file: Some(replica.admin_token_file()),

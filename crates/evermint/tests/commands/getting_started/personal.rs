@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use crate::docs::{Serving, shell};
 use crate::site::ran;
 
-const FREE_PORTS: &str = "--peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0";
+pub(super) const FREE_PORTS: &str = "--peer-listen 127.0.0.1:0 --admin-listen 127.0.0.1:0";
 const CREATE: &str =
     "evermint provider create kept --type openai --credential OPENAI_API_KEY=made-up";
 
@@ -34,7 +34,7 @@ impl User {
     }
 
     #[track_caller]
-    fn expect(&self, script: &str, code: i32, words: &str) {
+    pub(super) fn expect(&self, script: &str, code: i32, words: &str) {
         let done = ran(&mut self.shell(script), "");
         assert!(
             done.code == Some(code) && done.out.contains(words),
@@ -162,4 +162,19 @@ fn up_adopts_a_replica_that_was_set_up_with_init_and_serve() {
     user.expect("evermint up", 0, &api);
     user.expect("evermint provider list; evermint down", 0, "kept");
     assert!(service.0.wait().unwrap().success());
+}
+
+#[test]
+fn a_replica_that_follows_the_proxy_variable_also_starts_without_one() {
+    let user = User::new();
+    let options = format!("--api-listen 127.0.0.1:{} {FREE_PORTS}", free_port());
+    user.expect(
+        &format!(
+            "HTTPS_PROXY=http://127.0.0.1:9 evermint up {options} --issuers-proxies environment; evermint down"
+        ),
+        0,
+        "stopped",
+    );
+
+    user.expect("evermint up", 0, "started");
 }

@@ -9,10 +9,11 @@ use std::sync::Arc;
 
 use evermint_core::client::{IdentityRule, OAuthClient, limit};
 use evermint_core::id::Workspace;
+use evermint_core::network::is_loopback;
 use evermint_core::provider::Sandbox;
 use evermint_core::state::State;
 use evermint_core::time::UnixMs;
-use url::{Host, Url};
+use url::Url;
 
 use crate::auth::identity::overlap::{Overlap, overlap};
 use crate::error::{self, Error};
@@ -164,12 +165,7 @@ fn check_against<'a>(
 /// The problem, to follow the name of the field.
 pub fn check_issuer(issuer: &str) -> Result<(), &'static str> {
     let is_allowed = |url: &Url| {
-        let is_loopback = match url.host() {
-            Some(Host::Domain(name)) => name == "localhost",
-            Some(Host::Ipv4(ip)) => ip.is_loopback(),
-            Some(Host::Ipv6(ip)) => ip.is_loopback(),
-            None => false,
-        };
+        let is_loopback = url.host_str().is_some_and(is_loopback);
         issuer.starts_with("https://") || issuer.starts_with("http://") && is_loopback
     };
     let url = Url::parse(issuer).ok().filter(is_allowed);

@@ -1,6 +1,7 @@
 //! The addresses of a hosted login: that of its pages, and those to which it returns.
 
-use url::{Host, Url};
+use evermint_core::network;
+use url::Url;
 
 /// Longest address in bytes.
 const URL_MAX: usize = 2_048;
@@ -41,12 +42,7 @@ pub(crate) fn any_web_address(text: &str) -> Result<Url, &'static str> {
 }
 
 pub(crate) fn is_loopback(url: &Url) -> bool {
-    match url.host() {
-        Some(Host::Ipv4(address)) => address.is_loopback(),
-        Some(Host::Ipv6(address)) => address.is_loopback(),
-        Some(Host::Domain(name)) => name == "localhost",
-        None => false,
-    }
+    url.host_str().is_some_and(network::is_loopback)
 }
 
 /// The form in which an address is listed and compared.

@@ -170,7 +170,9 @@ impl Planner<'_> {
             && !is_complete
             && self.state.has(Feature::GrantTrials);
         let has_minted = credential.value.is_some();
-        let is_repeated = is_same_request && self.intent.is_patch() && has_minted;
+        // Without a grant, the stored material mints anew when it is supplied again, unless a mint is awaited anyway.
+        let awaits_mint = old.failures > 0 || old.pending().is_some();
+        let is_repeated = is_same_request && self.intent.is_patch() && has_minted && awaits_mint;
         let keeps_client =
             self.is_amendable_without_grant(old, new) && (is_tested || is_repeated || withdraws);
         if !(keeps_grant || keeps_client || is_timing) {

@@ -349,6 +349,31 @@ async fn an_app_reports_a_refused_token_and_gets_the_next_one_or_learns_of_the_e
 }
 
 #[tokio::test]
+async fn a_read_retries_a_refused_reusable_grant_and_waits_for_the_result() {
+    let mut connector = super::request("calendar");
+    connector.refresh.as_mut().unwrap().replay = Some(evermint_proto::v1::ReplayPolicy {
+        kind: evermint_proto::v1::replay_policy::Kind::Safe.into(),
+        grace_ms: 0,
+    });
+    let w = World::with(connector, crate::harness::config()).await;
+    done(w.import(&["ann"]).await);
+
+    w.issuer.refuse_all(true);
+    for _ in 0..3 {
+        refused(w.read("ann").await, 409, "login-required");
+    }
+    assert_eq!(
+        w.issuer.presented().len(),
+        1,
+        "readers do not cause a storm"
+    );
+
+    w.issuer.refuse_all(false);
+    w.pass(Duration::from_secs(30));
+    assert_eq!(w.token("ann").await, "live-2");
+}
+
+#[tokio::test]
 async fn a_replica_that_stops_answers_the_reads_that_wait_for_a_mint() {
     let mut w = World::start().await;
     w.issuer = Issuer::of_logins(&w.harness);

@@ -53,6 +53,7 @@ pub struct Transport {
     /// The client for direct connections.
     client: reqwest::Client,
     proxies: Proxies,
+    ignores_proxy_variable: bool,
     /// The clients for each proxy.
     proxied: Vec<(Proxy, reqwest::Client)>,
     resolver: CheckedResolver,
@@ -92,7 +93,7 @@ impl Transport {
 
         let rules = EndpointRules::new(config);
         let resolver = resolver(&rules);
-        let tls = trust::with(&config.ca_certificates)?;
+        let tls = trust::client_config(config)?;
         let builder = || {
             let builder = client_builder(config);
             match &tls {
@@ -121,12 +122,25 @@ impl Transport {
             client: direct.map_err(failed)?,
             proxied: proxied.collect::<Result<_, _>>()?,
             proxies: config.proxies.clone(),
+            ignores_proxy_variable: config.ignores_proxy_variable,
             resolver,
             rules,
             limiters: IssuerLimiters::new(config),
             revocation_limiters: IssuerLimiters::new(config),
             explanation: None,
         })
+    }
+
+    /// Gives a failed connection that has no better remedy a hint about an ignored proxy.
+    fn mention_proxy(&self, mut no_answer: NoAnswer) -> NoAnswer {
+        if let NoAnswer::Unsent { remedy, .. } = &mut no_answer
+            && remedy.is_empty()
+            && self.ignores_proxy_variable
+        {
+            *remedy = "the replica ignores its variable HTTPS_PROXY; to use that proxy, start it with \
+                       --issuers-proxies environment";
+        }
+        no_answer
     }
 
     /// The description of the first request.
@@ -260,7 +274,7 @@ impl Transport {
                 Some(why) => Err(unsent(why.to_string())),
                 None => {
                     permit.failed();
-                    Err(describe(&issuer, &error, delivery))
+                    Err(self.mention_proxy(describe(&issuer, &error, delivery)))
                 }
             },
             None if delivery == Delivery::Unsent => Err(unsent(format!(

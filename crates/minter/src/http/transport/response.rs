@@ -28,6 +28,11 @@ pub struct IssuerResponse {
 }
 
 impl IssuerResponse {
+    /// How long the server has asked to wait before the next request.
+    pub fn requested_delay(&self) -> Option<std::time::Duration> {
+        crate::failure::classify::requested_delay(self)
+    }
+
     /// The time of the response on the issuer's clock, or else on this replica's.
     pub(crate) fn now(&self) -> SystemTime {
         self.date().unwrap_or(self.received_at)

@@ -2,36 +2,47 @@
 
 use std::sync::Arc;
 
-use evermint_files::{ListedServers, certificates};
+use evermint_files::{ListedServers, certificates, reloading_authorities};
 use rustls::ClientConfig;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::aws_lc_rs::default_provider;
+use rustls::pki_types::CertificateDer;
 use rustls_platform_verifier::Verifier;
 
 use crate::Error;
+use crate::config::Config;
 
 const UNTRUSTED: &str = "its certificate is self-signed, or is not from a trusted CA";
 
-/// The TLS configuration that also trusts the certificates in `files`; `None` if there are none.
-pub(super) fn with(files: &[String]) -> Result<Option<ClientConfig>, Error> {
+/// The TLS configuration that also trusts the configured certificates; `None` if there are none.
+pub(super) fn client_config(config: &Config) -> Result<Option<ClientConfig>, Error> {
     let mut listed = Vec::new();
-    for file in files {
-        let read = certificates(file.as_bytes());
+    for pem in &config.ca_certificates {
+        let read = certificates(pem.as_bytes());
         listed.extend(read.map_err(|problem| Error::Certificate(format!("it {problem}")))?);
     }
     if listed.is_empty() {
         return Ok(None);
     }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let chains = Verifier::new_with_extra_roots(listed.clone(), Arc::clone(&provider));
-    let chains = chains.map_err(|error| Error::Certificate(error.to_string()))?;
-    let servers = ListedServers::new(Arc::new(chains), listed);
-    let mut config = ClientConfig::builder_with_provider(provider)
+
+    let mut servers = verifier(listed).map_err(Error::Certificate)?;
+    if !config.ca_files.is_empty() {
+        servers = reloading_authorities(servers, config.ca_files.clone(), verifier);
+    }
+    let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| Error::Client(error.to_string()))?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(servers))
+        .with_custom_certificate_verifier(servers)
         .with_no_client_auth();
-    config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Some(config))
+    tls.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(Some(tls))
+}
+
+fn verifier(listed: Vec<CertificateDer<'static>>) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let chains = Verifier::new_with_extra_roots(listed.clone(), Arc::new(default_provider()));
+    let chains = chains.map_err(|error| error.to_string())?;
+    Ok(Arc::new(ListedServers::new(Arc::new(chains), listed)))
 }
 
 /// Replaces the names that WebPKI has for an untrusted certificate. They reach this crate only as text.

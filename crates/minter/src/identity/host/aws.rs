@@ -1,9 +1,8 @@
 //! The role of a pod, task or instance, in the order of botocore: IRSA, then EKS Pod Identity and ECS, then IMDSv2.
 //! A source that is configured and fails is an error: the next one would be the wider role of the node.
 
-use std::net::IpAddr;
-
 use evermint_core::mint::{Failure, Minted};
+use evermint_core::network::is_loopback;
 use http::Method;
 use serde_json::Value;
 use url::Url;
@@ -90,10 +89,7 @@ fn container_url(variables: &HostVariables) -> Result<Option<String>, Failure> {
     });
     let is_allowed = |url: Url| {
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-        url.scheme() == "https"
-            || host == "localhost"
-            || CONTAINER_HOSTS.contains(&host)
-            || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+        url.scheme() == "https" || is_loopback(host) || CONTAINER_HOSTS.contains(&host)
     };
     if url.iter().all(|url| Url::parse(url).is_ok_and(is_allowed)) {
         return Ok(url);

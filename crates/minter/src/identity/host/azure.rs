@@ -32,7 +32,10 @@ pub(super) async fn token(
     if variables.get("IDENTITY_ENDPOINT").is_none()
         && let Some(url) = variables.get("MSI_ENDPOINT")
     {
-        let minted = of_msi_endpoint(url, variables.get("MSI_SECRET"), resource, client_id).await?;
+        let secret = variables.get("MSI_SECRET");
+        // Without a client id, a compute instance of Azure ML returns the token of the person who owns it.
+        let default_id = secret.and(variables.get("DEFAULT_IDENTITY_CLIENT_ID"));
+        let minted = of_msi_endpoint(url, secret, resource, client_id.or(default_id)).await?;
         return Ok(HostToken::of_jwt(minted, "oid"));
     }
 

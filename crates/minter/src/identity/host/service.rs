@@ -43,9 +43,17 @@ impl HostVariables {
 impl FromIterator<(String, String)> for HostVariables {
     fn from_iter<I: IntoIterator<Item = (String, String)>>(all: I) -> Self {
         let is_of_cloud = |name: &str| {
-            ["AWS_", "AZURE_", "GCE_", "IBMCLOUD_", "IDENTITY_", "MSI_"]
-                .iter()
-                .any(|start| name.starts_with(start))
+            [
+                "AWS_",
+                "AZURE_",
+                "DEFAULT_IDENTITY_",
+                "GCE_",
+                "IBMCLOUD_",
+                "IDENTITY_",
+                "MSI_",
+            ]
+            .iter()
+            .any(|start| name.starts_with(start))
         };
         Self(
             all.into_iter()

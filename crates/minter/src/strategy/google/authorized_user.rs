@@ -36,7 +36,7 @@ const REFRESH_TOKEN: &str = "refresh_token";
 const SCHEMA: StrategySchema = StrategySchema {
     strategy: Strategy::GoogleAuthorizedUser,
     refused: FailureClass::GrantRefused,
-    remedy: "log in again (gcloud auth application-default login) and configure the refresh with the new file; grants of apps in testing expire after 7 days, others after 6 idle months, a password change, or beyond 100 per account",
+    remedy: "grants of apps in testing expire after 7 days, others after 6 idle months, a password change, or beyond 100 per account: log in again",
     is_revocable: true,
     parts: &[&[
         MaterialField::secret(

@@ -27,8 +27,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 
-/// Timeout of all tests.
-pub const BOUND: Duration = Duration::from_secs(10);
+/// Timeout of every wait. Only a hang reaches it.
+pub const BOUND: Duration = Duration::from_secs(60);
 
 /// The received data of one connection.
 #[derive(Clone, Debug, Default)]

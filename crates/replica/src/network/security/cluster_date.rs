@@ -200,3 +200,55 @@ impl ClientCertVerifier for EitherDateVerifier<dyn ClientCertVerifier> {
         self.inner.supported_verify_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use evermint_core::id::ReplicaId;
+    use evermint_core::state::State;
+    use evermint_core::time::millis;
+    use rcgen::KeyPair;
+
+    use super::super::cluster_ca::{CaSigner, generate_ca};
+    use super::super::names;
+    use super::*;
+    use crate::storage::identity::ClusterId;
+    use crate::time::clock::SystemClock;
+
+    /// Whether a replica accepts a peer's certificate that expires on day 20,000. A cluster date of 0 means no entries.
+    fn accepts(local_day: u32, cluster_day: u32) -> bool {
+        let day = |number| Duration::from_secs(86_400) * number;
+        let (cluster, peer) = (ClusterId(1), ReplicaId(2));
+
+        let (ca, ca_key) = generate_ca().unwrap();
+        let signer = CaSigner::new(&ca, &ca_key).unwrap();
+        let ends = SystemTime::UNIX_EPOCH + day(20_000);
+        let issued = signer.issue(cluster, peer, &KeyPair::generate().unwrap(), ends);
+
+        let mut state = State::default();
+        state.meta.clock = UnixMs(millis(day(cluster_day)));
+        let clock = SharedClock::new(Arc::new(SystemClock));
+        clock.observe(state.meta.clock);
+        let date = ClusterDate::new(clock, Arc::new(Views::new(Arc::new(state), None)));
+
+        let mut roots = RootCertStore::empty();
+        roots.add(ca.into()).unwrap();
+        let inner = WebPkiServerVerifier::builder_with_provider(roots.into(), provider());
+        let name = ServerName::try_from(names::text(cluster, peer)).unwrap();
+        let now = UnixTime::since_unix_epoch(day(local_day));
+        date.verifier(inner.build().unwrap())
+            .verify_server_cert(&issued.unwrap().certificate, &[], &name, &[], now)
+            .is_ok()
+    }
+
+    #[test]
+    fn one_wrong_clock_does_not_reject_a_valid_certificate() {
+        assert!(accepts(19_000, 0), "a clock that is years behind");
+        assert!(accepts(20_400, 19_999), "a clock that is a year ahead");
+    }
+
+    #[test]
+    fn an_expired_certificate_is_rejected() {
+        assert!(!accepts(20_001, 20_001));
+        assert!(!accepts(20_001, 0));
+    }
+}

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
+use evermint_failpoint::{Defect, has_defect};
 use tokio::sync::watch;
 
 use super::error::StoreError;
@@ -13,26 +14,12 @@ use super::error::StoreError;
 /// How long to wait until another process has closed a data directory.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether the log is synced.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum SyncPolicy {
-    /// Write, then sync.
-    #[default]
-    Durable,
-    /// Write only: a common mistake, which the power test has to find.
-    #[cfg(feature = "test-faults")]
-    FlushOnly,
-}
-
-impl SyncPolicy {
-    /// Syncs a file's content, if the policy says so.
-    pub(crate) fn sync(self, file: &File) -> io::Result<()> {
-        match self {
-            Self::Durable => file.sync_data(),
-            #[cfg(feature = "test-faults")]
-            Self::FlushOnly => Ok(()),
-        }
+/// Syncs the content of a file of the log.
+pub(crate) fn sync_log_file(file: &File) -> io::Result<()> {
+    if has_defect(Defect::NoLogSync) {
+        return Ok(());
     }
+    file.sync_data()
 }
 
 /// The exclusive use of a data directory. Everything that writes to it has a clone.

@@ -13,7 +13,7 @@ mod table;
 pub(crate) use chunk::Digest;
 pub use error::Damage;
 pub(crate) use error::StoreError;
-pub use files::SyncPolicy;
+pub(crate) use files::sync_log_file;
 pub(crate) use files::{
     Hold, bytes_in, copy, create_dir, lock_shared, remove, sync_dir, write_file,
 };

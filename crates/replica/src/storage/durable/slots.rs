@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::error::{Damage, StoreError};
-use super::files::{SyncPolicy, write_file};
+use super::files::{sync_log_file, write_file};
 
 /// Size of one block. Disks write it as a whole; the checksum detects an exception.
 const SLOT: usize = 4_096;
@@ -23,23 +23,18 @@ const MAGIC: &[u8; 8] = b"evmguard";
 pub(crate) struct SlotFile {
     file: File,
     number: u64,
-    policy: SyncPolicy,
 }
 
 impl SlotFile {
     /// Opens a file that [`create`] has made.
-    pub(crate) fn open(path: &Path, policy: SyncPolicy) -> Result<Self, StoreError> {
+    pub(crate) fn open(path: &Path) -> Result<Self, StoreError> {
         let failed = || StoreError::io(format!("open {}", path.display()));
         let bytes = std::fs::read(path).map_err(failed())?;
         let number = newest(&bytes).map_or(0, |(number, _)| number);
         let file = File::options().write(true).open(path).map_err(failed())?;
         // A killed process may have left a value that is not on the disk.
-        policy.sync(&file).map_err(failed())?;
-        Ok(Self {
-            file,
-            number,
-            policy,
-        })
+        sync_log_file(&file).map_err(failed())?;
+        Ok(Self { file, number })
     }
 
     /// Writes the next value, durably.
@@ -48,7 +43,7 @@ impl SlotFile {
         let offset = self.number % 2 * SLOT as u64;
         self.file
             .write_all_at(&slot(self.number + 1, value), offset)?;
-        self.policy.sync(&self.file)?;
+        sync_log_file(&self.file)?;
         self.number += 1;
         Ok(())
     }
@@ -123,7 +118,7 @@ mod tests {
         assert_eq!(read().unwrap_err(), "damaged: slots: missing");
         create(&path, &2_u64).unwrap();
         for value in 3..=5_u64 {
-            let mut file = SlotFile::open(&path, SyncPolicy::Durable).unwrap();
+            let mut file = SlotFile::open(&path).unwrap();
             file.write(&value).unwrap();
             assert_eq!(read(), Ok(value));
         }

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use crate::mutex::lock;
 use crate::raft::stored::{Ballot, StoredLogId};
 use crate::storage::durable::slots::{self, SlotFile};
-use crate::storage::durable::{Hold, StoreError, SyncPolicy};
+use crate::storage::durable::{Hold, StoreError};
 use crate::storage::probe::is_full;
 
 /// Time between two writes that nothing waits for.
@@ -67,15 +67,10 @@ struct Shared {
 
 impl Guard {
     /// Opens the file at `path`, which soon has `claims`.
-    pub(crate) fn open(
-        path: &Path,
-        claims: GuardClaims,
-        policy: SyncPolicy,
-        hold: Hold,
-    ) -> Result<Self, StoreError> {
+    pub(crate) fn open(path: &Path, claims: GuardClaims, hold: Hold) -> Result<Self, StoreError> {
         let shared = Arc::new(Shared {
             claims: Mutex::new(claims),
-            file: Mutex::new((SlotFile::open(path, policy)?, None)),
+            file: Mutex::new((SlotFile::open(path)?, None)),
             has_failed: AtomicBool::new(false),
         });
         let (runs, mut ended) = mpsc::channel(1);

@@ -17,8 +17,7 @@ use std::ops::{Bound, RangeBounds};
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-use evermint_failpoint::{Bug, planted};
-use evermint_runtime::{Defect, has_defect};
+use evermint_failpoint::{Defect, has_defect};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use tokio::sync::watch;
@@ -34,7 +33,7 @@ use crate::raft::stored::StoredLogId;
 use crate::raft::{Entry, LogId, TypeConfig, Vote};
 use crate::storage::activity::DiskActivity;
 use crate::storage::durable::slots::SlotFile;
-use crate::storage::durable::{Hold, StoreError, SyncPolicy};
+use crate::storage::durable::{Hold, StoreError};
 
 /// Maximum size of an append message in bytes, unless it has only one entry.
 pub(crate) const READ_BYTES_MAX: usize = 2 * 1024 * 1024;
@@ -67,23 +66,18 @@ impl LogStore {
     ///
     /// # Errors
     /// [`StoreError::Damaged`] names the first record that is damaged or missing. Nothing is changed then.
-    pub(crate) fn open(
-        dir: &Path,
-        guard: &Path,
-        policy: SyncPolicy,
-        hold: Hold,
-    ) -> Result<Self, StoreError> {
+    pub(crate) fn open(dir: &Path, guard: &Path, hold: Hold) -> Result<Self, StoreError> {
         let guarded = GuardClaims::read(guard)?;
         let cache = LogCache::default();
         let Scanned {
             head,
             last,
             segments,
-        } = scan::scan(dir, &guarded, policy, |entry| {
+        } = scan::scan(dir, &guarded, |entry| {
             cache.set_written(entry.log_id.index);
             cache.add(entry);
         })?;
-        let head_file = SlotFile::open(&dir.join(HEAD), policy)?;
+        let head_file = SlotFile::open(&dir.join(HEAD))?;
         let repaired = segments.repair(head.purged.map(|id| id.index));
         repaired.map_err(StoreError::io("repair the log"))?;
         let claims = GuardClaims {
@@ -93,7 +87,7 @@ impl LogStore {
             purged: head.purged,
             committed: guarded.committed.min(last.map(|id| id.index)),
         };
-        let guard = Guard::open(guard, claims, policy, hold.clone())?;
+        let guard = Guard::open(guard, claims, hold.clone())?;
         let (activity, metrics) = (DiskActivity::default(), Metrics::default());
         let writer = Writer {
             segments: segments.clone(),
@@ -293,7 +287,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             self.reader.cache.add(entry.clone());
         }
         let mut waiting = Some(callback);
-        if let Some(callback) = waiting.take_if(|_| planted(Bug::AckBeforeFlush)) {
+        if let Some(callback) = waiting.take_if(|_| has_defect(Defect::AckBeforeFlush)) {
             callback.io_completed(Ok(()));
         }
         self.queue.submit(Job::Append(entries), move |result| {

@@ -10,7 +10,7 @@ pub(crate) use super::segments::intact_entries;
 use super::segments::{Segments, damage};
 use crate::raft::stored::{Ballot, StoredLogId};
 use crate::raft::{Entry, Vote};
-use crate::storage::durable::{Damage, StoreError, SyncPolicy, create_dir, remove, slots};
+use crate::storage::durable::{Damage, StoreError, create_dir, remove, slots};
 
 /// The name of the file with the [`Head`].
 pub(crate) const HEAD: &str = "head";
@@ -40,7 +40,7 @@ pub(crate) struct Scanned {
 pub(crate) fn create(dir: &Path, head: &Head, entries: &[Entry]) -> Result<(), StoreError> {
     remove(dir)?;
     create_dir(dir)?;
-    let segments = Segments::scan(dir, None, SyncPolicy::Durable, |_| Ok(()))?;
+    let segments = Segments::scan(dir, None, |_| Ok(()))?;
     for entries in entries.chunks(WRITE_ENTRIES) {
         segments
             .append(entries)
@@ -66,13 +66,12 @@ pub(crate) fn has_segments(dir: &Path) -> bool {
 pub(crate) fn scan(
     dir: &Path,
     guarded: &GuardClaims,
-    policy: SyncPolicy,
     mut found: impl FnMut(Entry),
 ) -> Result<Scanned, StoreError> {
     let head: Head = slots::read(&dir.join(HEAD), "log")?;
     let purged = head.purged.map(|id| id.index);
     let mut last = head.purged;
-    let segments = Segments::scan(dir, purged, policy, |entry| {
+    let segments = Segments::scan(dir, purged, |entry| {
         let id = StoredLogId::from(entry.log_id);
         if Some(id.index) <= purged {
             return Ok(());

@@ -17,7 +17,7 @@ use evermint_failpoint::{Point, check, reach};
 use crate::mutex::lock;
 use crate::raft::Entry;
 use crate::raft::stored::{StoredLogId, entry, payload_bytes};
-use crate::storage::durable::{Damage, StoreError, SyncPolicy, frame};
+use crate::storage::durable::{Damage, StoreError, frame, sync_log_file};
 use crate::storage::probe::is_full;
 
 /// A segment of this length gets no more entries. A purge copies at most one.
@@ -31,7 +31,6 @@ const GROWTH_BYTES: u64 = 256 * 1024;
 #[derive(Clone)]
 pub(super) struct Segments {
     dir: Arc<Path>,
-    policy: SyncPolicy,
     /// Not locked during a sync.
     list: Arc<Mutex<Vec<Segment>>>,
 }
@@ -77,13 +76,11 @@ impl Segments {
     pub(super) fn scan(
         dir: &Path,
         purged: Option<u64>,
-        policy: SyncPolicy,
         mut found: impl FnMut(Entry) -> Result<(), StoreError>,
     ) -> Result<Self, StoreError> {
         let failed = || StoreError::io(format!("read {}", dir.display()));
         let this = Self {
             dir: dir.into(),
-            policy,
             list: Arc::default(),
         };
         let firsts = firsts(dir).map_err(failed())?;
@@ -183,7 +180,7 @@ impl Segments {
         let len = reserve(&file, len, end)?;
         file.write_all_at(&bytes, start)?;
         check(Point::BeforeSync, "")?;
-        self.policy.sync(&file)?;
+        sync_log_file(&file)?;
         reach(Point::AfterSync, "");
         if let Some(segment) = lock(&self.list).last_mut() {
             segment.ends.extend(ends);
@@ -226,7 +223,7 @@ impl Segments {
         });
         rest.map_or(Ok(()), |(file, len)| {
             file.set_len(len)?;
-            self.policy.sync(&file)
+            sync_log_file(&file)
         })
     }
 
@@ -245,7 +242,7 @@ impl Segments {
             let (bytes, new) = (bytes?, self.dir.join("segment.new"));
             let file = create_file(&new)?;
             file.write_all_at(&bytes, 0)?;
-            self.policy.sync(&file)?;
+            sync_log_file(&file)?;
             fs::rename(&new, self.path(first))?;
             self.sync_dir()?;
             let (file, len) = (Arc::new(file), bytes.len() as u64);

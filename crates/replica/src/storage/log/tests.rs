@@ -47,12 +47,7 @@ impl Disk {
     }
 
     fn try_log(&self) -> Result<LogStore, StoreError> {
-        LogStore::open(
-            &self.path("log"),
-            &self.path("guard"),
-            SyncPolicy::Durable,
-            self.hold.clone(),
-        )
+        LogStore::open(&self.path("log"), &self.path("guard"), self.hold.clone())
     }
 
     fn log(&self) -> LogStore {

@@ -1,6 +1,5 @@
 //! Posts events to receivers, by [Standard Webhooks](https://www.standardwebhooks.com) 1.0.0 and the rules for issuers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
@@ -8,43 +7,39 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use evermint_core::secret::Secret;
 use evermint_core::time::UnixMs;
-use http::{HeaderName, HeaderValue, StatusCode};
-
-use crate::Error;
-use crate::config::Config;
-use crate::failure::classify::requested_delay;
-use crate::http::transport::{IssuerRequest, NoAnswer, Transport};
-use crate::http::web::WebDeadline;
+use evermint_minter::{Config, Error, IssuerRequest, NoAnswer, WebClient};
+use reqwest::StatusCode;
+use reqwest::header::{HeaderName, HeaderValue};
 
 /// Time limit of one attempt.
-const TIME: Duration = Duration::from_secs(15);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Sends events. Its limits are counted separately from those of mints.
 #[derive(Debug)]
-pub struct WebhookClient(Transport);
+pub(crate) struct WebhookClient(WebClient);
 
 /// One attempt to deliver an event.
 #[derive(Debug)]
-pub struct WebhookMessage {
+pub(crate) struct WebhookMessage {
     /// The same in each attempt; letters, digits and `_`.
-    pub id: String,
+    pub(crate) id: String,
     /// The time of this attempt.
-    pub at: UnixMs,
+    pub(crate) at: UnixMs,
     /// JSON.
-    pub body: String,
+    pub(crate) body: String,
 }
 
 /// Why a receiver has not accepted an event.
 #[derive(Debug, Default)]
-pub struct NotDelivered {
+pub(crate) struct NotDelivered {
     /// One line without the path of the URL and without the receiver's text.
-    pub cause: String,
+    pub(crate) cause: String,
     /// The wait that the receiver has asked for.
-    pub retry_after: Duration,
+    pub(crate) retry_after: Duration,
     /// Whether it wants no more events.
-    pub is_gone: bool,
+    pub(crate) is_gone: bool,
     /// Whether it got the event and did not say that it is unavailable, so that it may accept others.
-    pub is_of_event: bool,
+    pub(crate) is_of_event: bool,
 }
 
 impl From<String> for NotDelivered {
@@ -76,32 +71,28 @@ impl WebhookClient {
     ///
     /// # Errors
     /// [`Error`] names the wrong setting.
-    pub fn new(config: &Config) -> Result<Self, Error> {
+    pub(crate) fn new(config: &Config) -> Result<Self, Error> {
         // A circuit breaker would refuse good events after a few that make the receiver fail.
         let config = Config {
             breaker_failures: u32::MAX,
             ..config.clone()
         };
-        Transport::new(&config).map(Self)
+        WebClient::new(&config).map(Self)
     }
 
     /// Checks that the settings allow a receiver.
     ///
     /// # Errors
     /// What is wrong with the URL, as the end of a sentence.
-    pub fn check(&self, url: &str) -> Result<(), String> {
-        let rules = &self.0.rules;
-        let host = rules.check(url).map_err(|refused| refused.0)?.authority;
-        rules.admit(url, &BTreeSet::new()).map_err(|_| {
-            format!("is not allowed: list {host:?} in issuers.allow_endpoints of the replicas")
-        })
+    pub(crate) fn check(&self, url: &str) -> Result<(), String> {
+        self.0.check_listed(url).map_err(|refused| refused.0)
     }
 
     /// Posts a message with one signature for each key.
     ///
     /// # Errors
     /// If the receiver does not answer with a status of 2xx in time.
-    pub async fn post(
+    pub(crate) async fn post(
         &self,
         url: &str,
         message: WebhookMessage,
@@ -119,13 +110,11 @@ impl WebhookClient {
             let value = HeaderValue::try_from(value).map_err(|e| format!("{name}: {e}"))?;
             request = request.header(HeaderName::from_static(name), value);
         }
-        let deadline = WebDeadline::after(TIME);
-        let answer = self.0.send(&deadline, request).await;
+        let answer = self.0.send_within(ATTEMPT_TIMEOUT, request).await;
         let answer = answer.map_err(|no| NotDelivered {
             is_of_event: matches!(no, NoAnswer::Lost { .. }),
             cause: match no {
                 NoAnswer::Refused(refused) => format!("the URL {}", refused.0),
-                _ if deadline.passed() => format!("no response within {} s", TIME.as_secs()),
                 NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,
             },
             ..NotDelivered::default()
@@ -134,7 +123,7 @@ impl WebhookClient {
             status if status.is_success() => Ok(()),
             status => Err(NotDelivered {
                 cause: format!("the receiver answered {status}"),
-                retry_after: requested_delay(&answer).unwrap_or_default(),
+                retry_after: answer.requested_delay().unwrap_or_default(),
                 is_gone: status == StatusCode::GONE,
                 is_of_event: !matches!(status.as_u16(), 429 | 502..=504),
             }),

@@ -1,5 +1,7 @@
 //! Delivers the events of webhooks while this replica leads, with one task for each receiver.
 
+mod client;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +13,16 @@ use evermint_core::state::State;
 use evermint_core::time::{UnixMs, millis};
 use evermint_core::version::Feature;
 use evermint_core::webhook::{Event, EventType, Webhook};
-use evermint_failpoint::{Bug, planted};
+use evermint_failpoint::{Defect, has_defect};
 use evermint_gateway::{MemberRole, RaftStatus};
-use evermint_minter::{NotDelivered, WebhookClient, WebhookMessage};
 use evermint_seal::{Context, Keyring};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep};
+
+pub(crate) use self::client::WebhookClient;
+use self::client::{NotDelivered, WebhookMessage};
 
 /// How often the leader looks for events.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -121,7 +125,7 @@ impl Courier {
                 body: body(&state, webhook, event),
             };
             if let Err(not) = self.post(webhook, message, now).await
-                && !planted(Bug::RefusedEventDropped)
+                && !has_defect(Defect::RefusedEventDropped)
             {
                 let (workspace, name, cause) = (&webhook.workspace, &webhook.name, not.cause);
                 tracing::warn!(%workspace, webhook = %name, cause, "an event was not delivered");

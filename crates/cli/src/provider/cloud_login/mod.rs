@@ -1,0 +1,111 @@
+//! Turns the login of `gcloud`, `az` or `aws` into a command that the personal replica runs at each refresh.
+//!
+//! The command names the account, tenant or profile that is in use now. A later switch in the tool therefore does not
+//! change whose tokens the provider serves.
+
+mod command;
+mod source;
+
+use std::collections::BTreeMap;
+use std::fs::DirBuilder;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::io::Write as _;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use anyhow::{Context as _, Result, anyhow};
+use evermint_core::id::CredentialKey;
+use evermint_core::profile::Profile;
+use evermint_core::strategy::Strategy;
+use evermint_minter::{CloudTool, CommandLine};
+use evermint_proto::v1;
+
+pub(super) use self::source::LoginSource;
+use crate::personal::ReplicaDirectory;
+
+/// A login that has been tried, and has printed a token.
+pub(super) struct CloudLogin {
+    tool: CloudTool,
+    line: CommandLine,
+    /// The credential that the command mints.
+    key: CredentialKey,
+    /// The variables that get the command's other outputs, by output.
+    outputs: BTreeMap<String, String>,
+    /// The project or region that the tool is set to, under any name that profiles have for that setting.
+    settings: Vec<(&'static str, String)>,
+}
+
+impl CloudLogin {
+    /// What was found, for messages.
+    pub(super) fn description(&self) -> String {
+        let account = self.line.account.as_ref();
+        let owner = account.map(|account| format!(" as {account}"));
+        format!(
+            "a login{}; the replica will run `{}`",
+            owner.unwrap_or_default(),
+            self.line.command.join(" ")
+        )
+    }
+
+    /// The tool's settings that `profile` has, and that are not `known` yet.
+    pub(super) fn missing_settings(
+        &self,
+        profile: &Profile,
+        known: &BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let mut missing = BTreeMap::new();
+        for (name, value) in &self.settings {
+            if let Some(key) = profile.config.iter().find(|key| key.is_called(name))
+                && !known.keys().any(|name| key.is_called(name))
+                && key.format.check(value).is_ok()
+            {
+                missing.insert(key.name.clone(), value.clone());
+            }
+        }
+        missing
+    }
+
+    /// Allows the command for `workspace` on the personal replica, and returns the refresh that uses it.
+    pub(super) fn allow(
+        &self,
+        replica: &ReplicaDirectory,
+        workspace: &str,
+    ) -> Result<v1::ConfigureRefreshRequest> {
+        let line = CommandLine {
+            workspaces: vec![workspace.parse().map_err(|problem| anyhow!("{problem}"))?],
+            ..self.line.clone()
+        };
+        let text = serde_json::to_string_pretty(&line)?;
+
+        // The name depends on the content, so the command of another provider is never changed.
+        let mut hasher = DefaultHasher::new();
+        text.hash(&mut hasher);
+        let name = format!("{}-{:016x}", self.tool.program(), hasher.finish());
+
+        let directory = replica.commands_dir();
+        write_durably(&directory, &format!("{name}.json"), &text)
+            .with_context(|| format!("cannot write to {}", directory.display()))?;
+
+        Ok(v1::ConfigureRefreshRequest {
+            credential_key: self.key.to_string(),
+            strategy: Strategy::Exec.to_string(),
+            material: BTreeMap::from([("command".to_owned(), name)]),
+            outputs: self.outputs.clone(),
+            ..Default::default()
+        })
+    }
+}
+
+/// Writes a file that only its owner can read, and that is complete or absent after a crash.
+fn write_durably(directory: &Path, name: &str, text: &str) -> Result<()> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(directory)?;
+
+    let mut file = tempfile::NamedTempFile::new_in(directory)?;
+    writeln!(file, "{text}")?;
+    file.as_file().sync_all()?;
+    file.persist(directory.join(name))?;
+    Ok(std::fs::File::open(directory)?.sync_all()?)
+}

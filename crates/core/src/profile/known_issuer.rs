@@ -1,0 +1,89 @@
+//! Recognizes the issuers that differ from the standards, when a login finds them by discovery.
+//!
+//! A built-in profile describes the login at each of them. This module adds what a profile has no need to say.
+
+/// An issuer for which the standard parameters of a login do not work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KnownIssuer {
+    /// Google accounts.
+    Google,
+    /// The v2.0 endpoints of Microsoft Entra, including External ID and B2C.
+    Entra,
+}
+
+const GOOGLE_HOSTS: [&str; 2] = ["accounts.google.com", "oauth2.googleapis.com"];
+
+const ENTRA_HOSTS: [&str; 6] = [
+    "login.chinacloudapi.cn",
+    "login.microsoft.com",
+    "login.microsoftonline.com",
+    "login.microsoftonline.us",
+    "login.partner.microsoftonline.cn",
+    "login.windows.net",
+];
+
+/// The domains in which each tenant has its own host.
+const ENTRA_DOMAINS: [&str; 2] = [".b2clogin.com", ".ciamlogin.com"];
+
+impl KnownIssuer {
+    /// The issuer that a login page or a token endpoint belongs to.
+    pub fn at(endpoint: &str) -> Option<Self> {
+        let endpoint = endpoint.to_ascii_lowercase();
+        let (host, path) = endpoint.strip_prefix("https://")?.split_once('/')?;
+        let host = host.trim_end_matches(":443");
+
+        if GOOGLE_HOSTS.contains(&host) {
+            return Some(Self::Google);
+        }
+        let is_entra = ENTRA_HOSTS.contains(&host)
+            || ENTRA_DOMAINS.iter().any(|domain| host.ends_with(domain));
+        (is_entra && path.contains("oauth2/v2.0/")).then_some(Self::Entra)
+    }
+
+    /// The id of the built-in profile that describes a user's login at this issuer.
+    pub fn profile(self) -> &'static str {
+        match self {
+            Self::Google => "google-workspace",
+            Self::Entra => "microsoft-graph",
+        }
+    }
+}
+
+/// Whether requests to an endpoint may have the parameter `resource` of RFC 8707.
+///
+/// Entra's v2.0 endpoints take the resource from the scopes, and refuse the parameter with AADSTS9010010.
+pub fn takes_resource(endpoint: &str) -> bool {
+    KnownIssuer::at(endpoint) != Some(KnownIssuer::Entra)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_issuer_is_known_by_its_host_and_entra_only_in_version_2() {
+        let entra = Some(KnownIssuer::Entra);
+        for (endpoint, issuer) in [
+            (
+                "https://accounts.google.com/o/oauth2/v2/auth",
+                Some(KnownIssuer::Google),
+            ),
+            (
+                "https://login.microsoftonline.us/t/oauth2/v2.0/token",
+                entra,
+            ),
+            (
+                "https://contoso.ciamlogin.com/t/oauth2/v2.0/authorize",
+                entra,
+            ),
+            ("https://login.microsoftonline.com/t/oauth2/token", None),
+            (
+                "https://login.microsoftonline.com.example/t/oauth2/v2.0/token",
+                None,
+            ),
+            ("https://idp.example/accounts.google.com/token", None),
+        ] {
+            assert_eq!(KnownIssuer::at(endpoint), issuer, "{endpoint}");
+        }
+    }
+}

@@ -1,0 +1,68 @@
+//! The commands that the owner of a replica's host has allowed.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::config::Config;
+use crate::host::command::CommandLine;
+
+/// The largest file of a command, in bytes.
+const FILE_MAX: usize = 64 << 10;
+
+/// The commands in the replica's settings, and those in its directory of commands.
+///
+/// The directory is read at each use, so a new command needs no restart.
+#[derive(Debug)]
+pub(crate) struct AllowedCommands {
+    configured: BTreeMap<String, CommandLine>,
+    directory: Option<PathBuf>,
+}
+
+impl AllowedCommands {
+    pub(crate) fn new(config: &Config) -> Self {
+        Self {
+            configured: config.commands.clone(),
+            directory: config.commands_dir.clone(),
+        }
+    }
+
+    /// All commands by name. A command in the settings hides a file of the same name.
+    ///
+    /// Names come from a listing of the directory, so a name that an editor chooses never becomes part of a path.
+    pub(crate) fn all(&self) -> BTreeMap<String, CommandLine> {
+        let listing = self.directory.iter().flat_map(fs::read_dir).flatten();
+        let mut all: BTreeMap<_, _> = listing
+            .flatten()
+            .filter_map(|entry| read_command(&entry.path()))
+            .collect();
+
+        all.extend(self.configured.clone());
+        all
+    }
+}
+
+/// Reads the file `NAME.json`. A file that cannot be used is logged, and does not affect the others.
+fn read_command(path: &Path) -> Option<(String, CommandLine)> {
+    let name = path.file_name()?.to_str()?.strip_suffix(".json")?;
+
+    match parse(path) {
+        Ok(line) => Some((name.to_owned(), line)),
+        Err(problem) => {
+            tracing::warn!(file = %path.display(), problem, "ignoring a file in exec.commands_dir");
+            None
+        }
+    }
+}
+
+fn parse(path: &Path) -> Result<CommandLine, String> {
+    let text = evermint_files::read_text(path, FILE_MAX).map_err(|error| error.to_string())?;
+
+    // The parser's own message could quote a secret in the environment.
+    let line: CommandLine = serde_json::from_str(&text).map_err(|error| {
+        let (line, column) = (error.line(), error.column());
+        format!("it does not describe a command (line {line}, column {column})")
+    })?;
+    line.check().map_err(|problem| format!("it {problem}"))?;
+    Ok(line)
+}

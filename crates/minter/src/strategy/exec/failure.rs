@@ -1,0 +1,150 @@
+//! Explains why a command gave no token, without repeating any secret that it has printed.
+
+use std::io::ErrorKind;
+
+use evermint_core::mint::{Failure, FailureClass, FailureKind};
+
+use crate::failure::redact::Redactor;
+use crate::host::cloud_tool::CloudTool;
+use crate::host::command::{CommandLine, CommandOutput, NotRun};
+
+pub(super) const REMEDY: &str = "run the command manually on a replica and correct the error";
+
+/// Exit statuses with a special meaning, from [sysexits](https://man.freebsd.org/cgi/man.cgi?query=sysexits).
+const TEMPFAIL: i32 = 75;
+const NOPERM: i32 = 77;
+const CONFIG: i32 = 78;
+
+/// A word of at least this many characters, with letters and digits, is hidden because it could be a token.
+const TOKEN_LENGTH_MIN: usize = 20;
+
+/// Builds the failures of one command.
+pub(super) struct CommandFailure<'a> {
+    pub(super) name: &'a str,
+    pub(super) line: &'a CommandLine,
+}
+
+impl CommandFailure<'_> {
+    /// The command did not start, or did not finish.
+    pub(super) fn not_run(&self, why: &NotRun) -> Failure {
+        match why {
+            NotRun::Unstarted(error) if error.kind() == ErrorKind::NotFound => {
+                let program = self.line.command.first().map_or("", String::as_str);
+                let problem = format!("cannot be started: {program} does not exist");
+                let remedy = "install the program again; if it has moved, correct the command, or use \
+                              `evermint provider update NAME --from-existing`";
+                self.failure(FailureClass::Unsent, &problem, remedy)
+            }
+            NotRun::Unstarted(error) => {
+                let problem = format!("cannot be started: {error}");
+                self.failure(FailureClass::Unsent, &problem, REMEDY)
+            }
+            NotRun::TooLate => self.failure(
+                FailureClass::Transient,
+                "did not exit before the deadline and was killed; it may have waited for input or for the network",
+                &self.uncertain_remedy(""),
+            ),
+            NotRun::Broken(error) => {
+                let problem = format!("has output that cannot be read: {error}");
+                self.failure(FailureClass::Transient, &problem, REMEDY)
+            }
+        }
+    }
+
+    /// The command exited with an error.
+    pub(super) fn exited(&self, result: &CommandOutput) -> Failure {
+        let problem = format!("failed ({}): {}", result.status, self.error_line(result));
+
+        let tool = CloudTool::of(self.line);
+        if let Some(tool) = tool.filter(|tool| tool.asks_for_login(&result.errors)) {
+            let login = tool.login_command(self.line, &result.errors);
+            let remedy = format!("log in again with `{login}`");
+            return self.failure(FailureClass::GrantRefused, &problem, &remedy);
+        }
+
+        let class = match result.status.code() {
+            Some(TEMPFAIL) | None => FailureClass::Transient,
+            Some(NOPERM) => FailureClass::GrantRefused,
+            Some(CONFIG) => FailureClass::ConfigRefused,
+            Some(_) => FailureClass::UnknownRefusal,
+        };
+        self.failure(class, &problem, &self.uncertain_remedy(&result.errors))
+    }
+
+    /// The command succeeded, but printed `what` instead of a usable token.
+    pub(super) fn printed(&self, what: &str) -> Failure {
+        let problem = format!("printed {what}");
+        self.failure(
+            FailureClass::UnknownRefusal,
+            &problem,
+            &self.uncertain_remedy(""),
+        )
+    }
+
+    /// The command printed the token of another account than the `expected` one.
+    pub(super) fn other_account(&self, expected: &str) -> Failure {
+        let problem = format!("printed a token that does not belong to {expected}");
+        let login = CloudTool::of(self.line)
+            .map(|tool| format!(" with `{}`", tool.login_command(self.line, "")))
+            .unwrap_or_default();
+        let remedy = format!(
+            "log in as {expected}{login}, or switch to the new account with \
+             `evermint provider update NAME --from-existing`"
+        );
+        self.failure(FailureClass::GrantRefused, &problem, &remedy)
+    }
+
+    /// The remedy when nothing shows whether the login has ended.
+    fn uncertain_remedy(&self, errors: &str) -> String {
+        match CloudTool::of(self.line) {
+            Some(tool) => format!(
+                "check that {} works on the replica's host; if its login has ended, run `{}`",
+                tool.program(),
+                tool.login_command(self.line, errors)
+            ),
+            None => REMEDY.to_owned(),
+        }
+    }
+
+    /// The line of the error output that says the most, without secrets.
+    fn error_line(&self, result: &CommandOutput) -> String {
+        let mut lines = result.errors.lines().filter(|line| !line.trim().is_empty());
+        let with_error = lines
+            .clone()
+            .find(|line| line.to_ascii_lowercase().contains("error"));
+        let Some(line) = with_error.or_else(|| lines.next()) else {
+            return "it printed no error".to_owned();
+        };
+
+        let mut redactor = Redactor::default();
+        for value in self.line.environment().values() {
+            // A switch such as `1` or `true` is no secret, and hiding it would garble the text.
+            if value.parse::<bool>().is_err() && value.len() > 1 {
+                redactor.add(value.as_bytes());
+            }
+        }
+
+        let is_separator = |c: char| c.is_whitespace() || "\"'`,;:=()[]{}<>".contains(c);
+        for word in line.split(is_separator).filter(|word| could_be_token(word)) {
+            redactor.add(word.as_bytes());
+        }
+        redactor.clean(line)
+    }
+
+    fn failure(&self, class: FailureClass, problem: &str, remedy: &str) -> Failure {
+        let one_line = |text: &str| Redactor::default().clean(text);
+        Failure {
+            class,
+            cause: one_line(&format!("command {} {problem}", self.name)),
+            remedy: one_line(remedy),
+            kind: FailureKind::Other,
+            retry_after_ms: None,
+        }
+    }
+}
+
+fn could_be_token(word: &str) -> bool {
+    word.len() >= TOKEN_LENGTH_MIN
+        && word.contains(|c: char| c.is_ascii_digit())
+        && word.contains(|c: char| c.is_ascii_alphabetic())
+}

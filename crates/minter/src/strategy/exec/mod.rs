@@ -1,0 +1,138 @@
+//! `exec`: runs a command on the replica that prints a token.
+//!
+//! [`output`] has the formats that the command may print, and [`failure`] explains a run that gave no token.
+
+mod failure;
+mod output;
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use evermint_core::mint::{Failure, FailureClass, MintDeadline, Minted};
+use evermint_core::strategy::Strategy;
+
+use self::failure::{CommandFailure, REMEDY};
+use self::output::PrintedToken;
+pub use self::output::TokenOwner;
+use crate::context::{Attempt, Setup};
+use crate::host::command::{CommandLine, run};
+use crate::http::web::WebDeadline;
+use crate::material::{FieldError, MaterialField, StrategySchema, bad_material};
+use crate::strategy::interface::{CredentialRefresher, Outputs};
+
+/// Mints by running a command on the replica.
+#[derive(Clone, Copy, Debug)]
+pub struct Exec;
+
+const COMMAND: &str = "command";
+
+const SCHEMA: StrategySchema = StrategySchema {
+    strategy: Strategy::Exec,
+    refused: FailureClass::GrantRefused,
+    remedy: REMEDY,
+    is_revocable: false,
+    parts: &[&[MaterialField::public(
+        COMMAND,
+        "the name of a command in the replicas' configuration: a name in exec.commands",
+    )
+    .required()]],
+};
+
+#[async_trait]
+impl CredentialRefresher for Exec {
+    fn schema(&self) -> &'static StrategySchema {
+        &SCHEMA
+    }
+
+    fn outputs(&self) -> Outputs {
+        Outputs::Any
+    }
+
+    fn endpoints(&self, _: &Setup<'_>) -> Vec<(&'static str, String)> {
+        Vec::new()
+    }
+
+    fn check(&self, setup: &Setup<'_>) -> Vec<FieldError> {
+        let Some(name) = setup.material.get(COMMAND) else {
+            return Vec::new();
+        };
+        let mut commands = setup.context.commands.all();
+        commands.retain(|_, line| line.allows(setup.workspace));
+
+        let problem = match commands.get(name) {
+            Some(line) => line.check().err(),
+            None if commands.is_empty() => Some(
+                "does not exist: the replicas' configuration contains no commands for this \
+                 workspace (exec.commands)"
+                    .to_owned(),
+            ),
+            None => {
+                let known: Vec<_> = commands.into_keys().collect();
+                Some(format!(
+                    "does not exist; the commands configured for this workspace are: {}",
+                    known.join(", ")
+                ))
+            }
+        };
+        Vec::from_iter(problem.map(|problem| FieldError::new(COMMAND, problem)))
+    }
+
+    async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
+        let name = attempt.material.require(COMMAND)?;
+        let line = attempt.context.commands.all().remove(name).ok_or_else(|| {
+            bad_material(COMMAND, "does not exist in this replica's configuration")
+        })?;
+
+        let printed = get_token(name, &line, &*attempt.deadline).await?;
+        Ok(printed.minted)
+    }
+}
+
+/// What a trial run has shown about a command. It contains no secret.
+#[derive(Clone, Debug)]
+pub struct TriedCommand {
+    /// Whose token the command prints.
+    pub owner: TokenOwner,
+    /// The names of the values that it prints besides the token.
+    pub outputs: Vec<String>,
+}
+
+/// Runs a command in this process as a replica would, and discards its token. `name` appears in errors.
+///
+/// # Errors
+/// The failure that a mint would have.
+pub async fn try_command(
+    name: &str,
+    line: &CommandLine,
+    timeout: Duration,
+) -> Result<TriedCommand, Failure> {
+    let printed = get_token(name, line, &*WebDeadline::after(timeout)).await?;
+    Ok(TriedCommand {
+        owner: printed.owner,
+        outputs: printed.minted.extra_outputs.into_keys().collect(),
+    })
+}
+
+async fn get_token(
+    name: &str,
+    line: &CommandLine,
+    deadline: &dyn MintDeadline,
+) -> Result<PrintedToken, Failure> {
+    let failure = CommandFailure { name, line };
+
+    let result = run(line, deadline).await;
+    let result = result.map_err(|why| failure.not_run(&why))?;
+    if !result.status.success() {
+        return Err(failure.exited(&result));
+    }
+
+    let text = result.output.ok_or_else(|| failure.printed("too much"))?;
+    let printed = output::parse(&text, line).map_err(|problem| failure.printed(problem))?;
+
+    match &line.account {
+        Some(expected) if printed.owner.account.as_ref() != Some(expected) => {
+            Err(failure.other_account(expected))
+        }
+        Some(_) | None => Ok(printed),
+    }
+}

@@ -1,0 +1,141 @@
+//! Chooses the faults of a run.
+//!
+//! The ordinary mix of faults rarely forks a history, rarely hits a mint at the worst moment, and rarely leaves the cluster
+//! healthy enough for the checks of failover and progress. Some seeds therefore concentrate on one family of faults.
+
+use evermint_core::port::StateView as _;
+use rand::Rng as _;
+use rand::seq::IndexedRandom as _;
+
+use crate::checks::violated;
+use crate::disk::Crash;
+use crate::faults::Fault;
+use crate::host::{TICK_MS, note, now};
+use crate::process::TICKET_TTL_MS;
+use crate::workload::GRANT_WITH_GRACE;
+use crate::world::{FAULTS_END_MS, World};
+
+/// By this time, all replicas have joined and vote.
+const GROWN_AT_MS: u64 = 12_000;
+
+impl World {
+    pub fn suffer_faults(&mut self) {
+        let has_three_replicas = self.machines_in_use().len() >= 3;
+
+        match self.seed % 32 {
+            7 | 15 | 23 | 31 => self.suffer_disaster(),
+            3 | 19 => self.suffer(&[Fault::BlockedIssuer], 5_000, 8_000),
+            5 | 13 | 21 | 29 if has_three_replicas => self.suffer_one_partial_failure(),
+            9 if has_three_replicas => self.suffer_election_in_grace_period(),
+            11 => self.suffer_restore_of_first_machine(),
+            _ => self.suffer_random_faults(),
+        }
+    }
+
+    /// The owner is killed during a mint with a grace period, and the leader is restarted just before the ticket expires.
+    fn suffer_election_in_grace_period(&mut self) {
+        self.run_until(GROWN_AT_MS);
+        let (owner, sent_at) = loop {
+            self.run_until(now() + TICK_MS);
+            let issuers = self.deployment.issuers.lock();
+            let mut requests = issuers.requests.values();
+            let is_new = |sent_at: u64| sent_at + TICK_MS >= now();
+            if let Some(request) =
+                requests.find(|r| r.grant == GRANT_WITH_GRACE && is_new(r.sent_at))
+            {
+                break (request.machine, request.sent_at);
+            }
+        };
+
+        note(format!("m{owner} is killed in its mint"));
+        self.stop(owner, Crash::Kill);
+        let leader_stops_at = sent_at + TICKET_TTL_MS - self.rng.random_range(500..1_500);
+        self.run_until(leader_stops_at);
+
+        if let Some(leader) = self.leading_machine() {
+            note(format!("the leader on m{leader} is restarted"));
+            self.machines[leader].process.as_ref().unwrap().terminate();
+        }
+        self.checks.disturb_until(now() + TICKET_TTL_MS);
+        self.run_until(FAULTS_END_MS);
+
+        if self.deployment.issuers.lock().grants[&GRANT_WITH_GRACE].is_revoked {
+            violated("G13", "the retry has missed the grace period");
+        }
+    }
+
+    /// The first machine returns to the time when it was alone, after the others have refreshed its tokens.
+    fn suffer_restore_of_first_machine(&mut self) {
+        self.machines[0].snapshots[0].lists_peers = false;
+        let restored_at = self.rng.random_range(20_000..30_000);
+        self.run_until(restored_at);
+
+        let back_at = now() + self.rng.random_range(0..6_000);
+        self.restore_snapshot(0, 0, back_at);
+        self.run_until(FAULTS_END_MS);
+    }
+
+    fn suffer_one_partial_failure(&mut self) {
+        let fault = *Fault::PARTIAL.choose(&mut self.rng).unwrap();
+        let index = *self.machines_in_use().choose(&mut self.rng).unwrap();
+        let since = self.rng.random_range(1_200..1_600) * TICK_MS;
+
+        while now() < FAULTS_END_MS {
+            if now() == since {
+                self.inject(fault, index, FAULTS_END_MS);
+            }
+            self.call_api();
+            self.tick();
+            self.check_progress(fault, index, since);
+        }
+    }
+
+    fn suffer_random_faults(&mut self) {
+        let kinds = Fault::choose_kinds(&mut self.rng);
+        let mean_gap_ms = *[2_000, 4_000, 8_000].choose(&mut self.rng).unwrap();
+        let first_fault_at = self.rng.random_range(3_000..10_000);
+        self.suffer(&kinds, first_fault_at, mean_gap_ms);
+    }
+
+    /// Few faults strike, and late, so that the disks have long histories and repair has time to act.
+    fn suffer_disaster(&mut self) {
+        self.spares_a_majority = false;
+
+        let mut kinds = Fault::choose_kinds(&mut self.rng);
+        kinds.extend([Fault::RestoredAfterOutage; 10]);
+        let first_fault_at = self.rng.random_range(15_000..30_000);
+        self.suffer(&kinds, first_fault_at, 25_000);
+    }
+
+    fn suffer(&mut self, kinds: &[Fault], first_fault_at: u64, mean_gap_ms: u64) {
+        let mut next_fault_at = first_fault_at;
+        while now() < FAULTS_END_MS {
+            if now() >= next_fault_at {
+                let fault = *kinds.choose(&mut self.rng).unwrap();
+                self.inject_somewhere(fault);
+                next_fault_at = now() + self.rng.random_range(0..2 * mean_gap_ms);
+            }
+            if self.happens_every(1_000) {
+                let index = self.rng.random_range(0..self.machines.len());
+                self.take_snapshot(index);
+            }
+            self.call_api();
+            self.tick();
+        }
+    }
+
+    fn run_until(&mut self, time: u64) {
+        while now() < time {
+            self.call_api();
+            self.tick();
+        }
+    }
+
+    fn leading_machine(&self) -> Option<usize> {
+        self.machines.iter().position(|machine| {
+            machine
+                .node()
+                .is_some_and(|node| node.status_without_disk().leader == Some(node.identity().0))
+        })
+    }
+}
