@@ -7,9 +7,13 @@ _default:
 dev *ARGS:
     cargo run -- dev {{ARGS}}
 
-# The tests, without those that take minutes
+# The tests, without those that take minutes or depend on timing
 test *ARGS:
     cargo test {{ARGS}}
+
+# The tests that depend on timing, for an otherwise idle machine
+test-timing:
+    .ci/timing
 
 # The long suites, or the named ones: `just test-long chaos power`
 test-long *SUITES:
@@ -23,10 +27,9 @@ docs:
 dist:
     deploy/package
 
-# Format and lints, as CI checks them
+# Formatting, lints and tests
 check:
-    cargo fmt --all --check
-    .ci/lint
+    .ci/check
 
 # Format, and apply clippy's suggestions
 fix:

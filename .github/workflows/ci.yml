@@ -12,7 +12,42 @@ permissions:
   contents: read
 
 jobs:
-  test:
+  change:
+    if: github.event_name == 'pull_request' || github.event_name == 'push'
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [tests, compat, timing]
+    runs-on: ubuntu-latest
+    container:
+      image: rust:1.95-bookworm
+      # Tests use network namespaces, mounts and loop devices.
+      options: --privileged --init --volume /dev:/dev
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The tests of upgrades build earlier releases.
+          fetch-depth: 0
+      - uses: ./.github/actions/prepare
+      - run: .ci/run ${{ matrix.part }}
+
+  suites:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-latest
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - uses: actions/checkout@v4
+      - id: list
+        run: echo "names=$(.ci/full --list | jq --raw-input . | jq --slurp --compact-output .)" >> "$GITHUB_OUTPUT"
+
+  nightly:
+    needs: suites
+    strategy:
+      fail-fast: false
+      matrix:
+        suite: ${{ fromJSON(needs.suites.outputs.names) }}
     runs-on: ubuntu-latest
     container:
       image: rust:1.95-bookworm
@@ -24,19 +59,8 @@ jobs:
         with:
           # The tests of upgrades build earlier releases.
           fetch-depth: 0
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
-          init-shell: none
-      - name: Prepare the container
-        run: |
-          rustup component add clippy rustfmt
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          echo "$RUNNER_TEMP/bin" >> "$GITHUB_PATH"
-      - if: github.event_name == 'pull_request' || github.event_name == 'push'
-        run: .ci/run
-      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: .ci/full
+      - uses: ./.github/actions/prepare
+      - run: .ci/full ${{ matrix.suite }}
 
   macos:
     runs-on: macos-latest
@@ -44,4 +68,5 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup default 1.95
+      - uses: Swatinem/rust-cache@v2
       - run: cargo run --locked -- dev --for 30s

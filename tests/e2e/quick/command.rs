@@ -310,6 +310,7 @@ async fn signals_are_passed_on() {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: the response has to begin within 1 s"]
 async fn a_cut_stream_is_logged_with_the_option_that_cut_it() {
     let (gateway, _api, state) = start().await;
     let script = r#"curl -sS -H 'x-test: stall' "$OPENAI_BASE_URL/chat/completions" -d '{}'"#;

@@ -4,5 +4,6 @@
 mod calls;
 mod command;
 mod console;
+mod leader_kill;
 mod strategies;
 mod traces;

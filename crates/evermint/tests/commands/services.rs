@@ -90,6 +90,7 @@ async fn a_token_that_the_next_mint_revokes_is_told_to_end_at_that_mint() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "depends on timing: the token expires after 12 s"]
 async fn no_client_shortens_the_lifetime_that_others_were_told() {
     let site = playing(&["https://gitlab.com/oauth/token"]).await;
     let lifetime = Duration::from_secs(12);

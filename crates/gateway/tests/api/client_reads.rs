@@ -170,7 +170,7 @@ async fn a_read_that_waited_is_answered_by_the_state_after_the_wait() {
     for (change, expected) in changes {
         harness.cluster.others_know(false);
         let meanwhile = async {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            harness.cluster.until_calls_wait(1).await;
             change();
             harness.cluster.others_know(true);
         };

@@ -768,7 +768,7 @@ async fn a_replica_catches_up_before_it_refuses_what_may_be_new() {
     let answer = post(&harness, Some(&unknown), &[GRANT]).await;
     refused(answer, (503, "temporarily_unavailable"), "a new client");
     let release = async {
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        harness.cluster.until_calls_wait(1).await;
         harness.cluster.release();
     };
     let form = [GRANT];

@@ -106,7 +106,7 @@ async fn a_replica_below_the_minimum_position_refuses_instead_of_answering_from_
 #[tokio::test]
 async fn a_read_waits_for_a_write_that_another_replica_has_just_answered() {
     let mut config = crate::harness::config();
-    config.limits.catch_up = Duration::from_secs(2);
+    config.limits.catch_up = Duration::from_secs(60);
     let harness = Harness::with(config).await;
     write_elsewhere(&harness);
     let get = v1::GetSandboxRequest {
@@ -115,7 +115,7 @@ async fn a_read_waits_for_a_write_that_another_replica_has_just_answered() {
     };
     let mut sandboxes = harness.sandboxes();
     let release = async {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+        harness.cluster.until_calls_wait(2).await;
         harness.cluster.release();
     };
     let (listed, got, ()) = tokio::join!(

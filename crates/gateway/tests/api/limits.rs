@@ -169,6 +169,7 @@ async fn there_are_so_many_connections_in_all() {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: a handshake has to finish within 300 ms"]
 async fn a_greeting_that_drips_or_stops_has_its_time() {
     let harness = bounded(|b| b.handshake_timeout = Duration::from_millis(300)).await;
     for start in [&b""[..], b"P", b"PRI * HTTP/2.0\r\n\r\n"] {
@@ -180,6 +181,7 @@ async fn a_greeting_that_drips_or_stops_has_its_time() {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: pings have to be answered within 1 s"]
 async fn a_peer_that_stops_responding_is_dropped_wherever_it_stopped() {
     let harness = bounded(|b| {
         b.keepalive = Duration::from_millis(300);
@@ -204,6 +206,7 @@ async fn a_peer_that_stops_responding_is_dropped_wherever_it_stopped() {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: a request has to arrive within 300 ms"]
 async fn a_request_that_does_not_come_in_time_is_given_up() {
     let harness = bounded(|b| b.request_time = Duration::from_millis(300)).await;
     let mut grpc = tonic::client::Grpc::new(harness.channel.clone());

@@ -22,7 +22,7 @@ use crate::secure::{endpoint, tls_files};
 
 /// Waits for something that has to happen soon.
 pub(crate) async fn soon<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
-    let found = tokio::time::timeout(Duration::from_secs(10), async {
+    let found = tokio::time::timeout(Duration::from_secs(60), async {
         loop {
             if let Some(found) = look().await {
                 return found;

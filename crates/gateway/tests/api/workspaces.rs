@@ -265,7 +265,7 @@ async fn of_two_conflicting_rules_that_are_created_together_at_most_one_stays() 
         // Both calls wait for the leader, so both check their rule before either is stored.
         teams.harness.cluster.hold();
         let release = async {
-            tokio::time::sleep(Duration::from_millis(200)).await;
+            teams.harness.cluster.until_calls_wait(2).await;
             teams.harness.cluster.release();
         };
         let (a, b, ()) = tokio::join!(

@@ -81,6 +81,7 @@ async fn a_websocket_ends_before_a_blocked_token() {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: the upgrade has to finish within 300 ms"]
 async fn a_silent_websocket_ends_at_the_idle_timeout() {
     let limits = UpstreamLimits {
         idle: Duration::from_millis(300),

@@ -404,6 +404,7 @@ async fn a_token_that_could_not_be_replaced_yet_is_reported_again() {
 }
 
 #[tokio::test]
+#[ignore = "depends on timing: the token is young for only 2 s"]
 async fn a_token_that_may_be_too_young_is_sent_again_before_it_is_replaced() {
     let world = World::start(Config::default(), async |request: Request<Incoming>| {
         response(

@@ -26,9 +26,9 @@ use crate::tap::Tap;
 use crate::wait::{eventually, say};
 
 /// How long a cluster may take to start: elections, joins, a busy machine.
-const START: Duration = Duration::from_secs(40);
-/// How long it may take to elect a leader again.
-const ELECTION: Duration = Duration::from_secs(15);
+const START: Duration = Duration::from_secs(90);
+/// Timeout of the wait for a new leader. Only a hang reaches it.
+const ELECTION: Duration = Duration::from_secs(60);
 /// Timeout of a status request to one replica.
 const STATUS: Duration = Duration::from_secs(2);
 

@@ -21,6 +21,8 @@ pub struct Options {
     pub later: usize,
     /// How long a mint ticket is valid; a fifth of it is the margin.
     pub ticket_ttl: Duration,
+    /// Election timeout. A replica counts as lost after a little more than three times this long.
+    pub election: Duration,
     /// Minimum wait after a mint in doubt.
     pub doubt_wait: Duration,
     /// How long an isolated replica serves reads.
@@ -58,6 +60,7 @@ impl Default for Options {
             replicas: 3,
             later: 0,
             ticket_ttl: Duration::from_secs(3),
+            election: Duration::from_millis(300),
             doubt_wait: Duration::from_secs(1),
             max_staleness: Duration::from_secs(60),
             log_kib: 256,
@@ -179,8 +182,8 @@ pub(crate) fn write(
         .set("login.public_url", options.public_url.clone());
     if options.round_trip.is_none() {
         config = config
-            .set("raft.election", "300ms")
-            .set("raft.lost_after", "1s");
+            .time("raft.election", options.election)
+            .time("raft.lost_after", options.election * 10 / 3);
     }
     let first = &all[..founders];
     if first.iter().all(|r| r.peer_port != replica.peer_port) {

@@ -42,6 +42,8 @@ struct Cluster {
     inner: Mutex<Inner>,
     changes: broadcast::Sender<Change>,
     applied: watch::Sender<Position>,
+    /// The number of calls that wait for entries to be applied or to reach other replicas.
+    waiting: watch::Sender<usize>,
     clock: Arc<TokioClock>,
     keyring: Arc<Keyring>,
 }
@@ -64,6 +66,22 @@ struct Inner {
     is_checked: bool,
     /// How far the cluster clock is ahead of real time.
     ahead: Duration,
+}
+
+/// Counts a call in [`Cluster::waiting`] until it is dropped.
+struct WaitingCall<'c>(&'c watch::Sender<usize>);
+
+impl<'c> WaitingCall<'c> {
+    fn begin(cluster: &'c Cluster) -> Self {
+        cluster.waiting.send_modify(|count| *count += 1);
+        Self(&cluster.waiting)
+    }
+}
+
+impl Drop for WaitingCall<'_> {
+    fn drop(&mut self) {
+        self.0.send_modify(|count| *count -= 1);
+    }
 }
 
 /// The replica's contact with the leader.
@@ -112,6 +130,7 @@ impl FakeCluster {
             }),
             changes: broadcast::Sender::new(CHANGES_MAX),
             applied: watch::Sender::new(Position(0)),
+            waiting: watch::Sender::new(0),
             clock,
             keyring,
         }));
@@ -199,6 +218,15 @@ impl FakeCluster {
     pub fn hold(&self) {
         let start = || (Instant::now(), Vec::new());
         self.lock().backlog.get_or_insert_with(start);
+    }
+
+    /// Returns as soon as `count` calls wait for entries that are [held](Self::hold), or that the
+    /// [other replicas](Self::others_know) do not know yet.
+    pub async fn until_calls_wait(&self, count: usize) {
+        let mut waiting = self.0.waiting.subscribe();
+        let enough = waiting.wait_for(|waiting| *waiting >= count);
+        let arrived = tokio::time::timeout(Duration::from_secs(60), enough).await;
+        assert!(arrived.is_ok(), "fewer than {count} calls wait");
     }
 
     /// Delivers entries again, including the delayed ones.
@@ -371,6 +399,7 @@ impl StateView for FakeCluster {
 
     async fn reached(&self, position: Position, bound: Duration) -> bool {
         let mut applied = self.0.applied.subscribe();
+        let _waiting = (*applied.borrow() < position).then(|| WaitingCall::begin(&self.0));
         let reached = applied.wait_for(|applied| *applied >= position);
         matches!(tokio::time::timeout(bound, reached).await, Ok(Ok(_)))
     }
@@ -403,6 +432,7 @@ impl StateView for FakeCluster {
     }
 
     async fn settle(&self, position: Position, bound: Duration) -> bool {
+        let _waiting = (self.settled() < position).then(|| WaitingCall::begin(&self.0));
         let until = Instant::now() + bound;
         while self.settled() < position && Instant::now() < until {
             tokio::time::sleep(Duration::from_millis(5)).await;
