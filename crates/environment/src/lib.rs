@@ -19,4 +19,5 @@ mod variables;
 pub use local::{LocalAgent, git_hosts};
 pub use remote::{RemoteAgent, write_program_files};
 pub use rivals::rival_variables;
+pub use runtimes::names_certificates;
 pub use variables::process_variables;

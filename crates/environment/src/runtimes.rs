@@ -41,6 +41,11 @@ const DIRECT: &str = "localhost,127.0.0.1,::1";
 
 const NODE_MODULE: &str = "node-proxy.cjs";
 
+/// Whether a variable names a file with CA certificates, which a program still trusts under the agent.
+pub fn names_certificates(variable: &str) -> bool {
+    BUNDLES.contains(&variable) || ADDITIONS.contains(&variable)
+}
+
 pub(crate) fn use_proxy(variables: &mut Variables, agent: &AgentAddress<'_>) {
     let url = agent.url.parse::<http::Uri>().unwrap_or_default();
     let host = url.host().unwrap_or_default().trim_matches(['[', ']']);

@@ -78,11 +78,21 @@ fn remedy(settings: &Path) -> &'static str {
     "Inside a container, its seccomp or AppArmor profile may forbid them"
 }
 
+/// The program that bubblewrap starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FirstProgram {
+    /// [`enter`](crate::enter), which adds a mount, and drops its capabilities before it starts the command.
+    Enter,
+    /// Any other program. It gets no capabilities.
+    Unprivileged,
+}
+
 /// The command line up to the program that bubblewrap starts. `scratch` is a private directory.
 pub(crate) fn command(
     mounts: &Mounts,
     working_dir: &Path,
     scratch: &Path,
+    first: FirstProgram,
 ) -> Result<Command, Unavailable> {
     if !cfg!(target_os = "linux") {
         return Err(Unavailable::new(
@@ -109,8 +119,9 @@ pub(crate) fn command(
         .arg(filter);
     command.arg(&bwrap).args(NAMESPACES.split(' '));
 
-    // `enter` drops this before it starts the command. A setuid bubblewrap refuses the option.
-    if bwrap.metadata().is_ok_and(|file| file.mode() & 0o4000 == 0) {
+    // A setuid bubblewrap refuses the option.
+    if first == FirstProgram::Enter && bwrap.metadata().is_ok_and(|file| file.mode() & 0o4000 == 0)
+    {
         command.args(["--cap-add", "CAP_SYS_ADMIN"]);
     }
 
@@ -137,7 +148,7 @@ pub fn check_isolation() -> Result<(), Unavailable> {
         mounts.bind(mounts.checkout_of(&dir).unwrap_or(&dir), Mount::Write);
     }
 
-    let output = command(&mounts, Path::new("/"), scratch.path())?
+    let output = command(&mounts, Path::new("/"), scratch.path(), FirstProgram::Enter)?
         .args(["/bin/sh", "-c", ":"])
         .stdin(Stdio::null())
         .output()

@@ -52,15 +52,23 @@ pub(crate) fn path_variable(name: &str) -> Option<PathBuf> {
 }
 
 pub(crate) fn all_project_homes(users_home: &Path) -> PathBuf {
+    state_directory(users_home).join("homes")
+}
+
+pub(crate) fn all_clones(users_home: &Path) -> PathBuf {
+    state_directory(users_home).join("clones")
+}
+
+fn state_directory(users_home: &Path) -> PathBuf {
     let state = path_variable("XDG_STATE_HOME").unwrap_or_else(|| users_home.join(".local/state"));
-    state.join("evermint/homes")
+    state.join("evermint")
 }
 
 pub(crate) fn create(dir: &Path) -> Result<(), Error> {
     let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
     created.map_err(|error| {
         failed(format!(
-            "cannot create the home directory {}: {error}",
+            "cannot create the directory {}: {error}",
             dir.display()
         ))
     })

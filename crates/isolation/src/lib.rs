@@ -1,6 +1,7 @@
 //! Runs a command in its own namespaces, with bubblewrap.
 //!
 //! `plan` decides what the command sees, and `guard` protects the files that would run outside the sandbox later.
+//! `clone` gives the command a private clone instead of the user's checkout.
 //!
 //! The sandbox's network has only a loopback interface. This program runs there first: it opens the agent's ports, hands them
 //! to the agent (`handover`), and becomes the command. So the command gets the same proxy settings as without isolation, and
@@ -8,6 +9,7 @@
 
 mod browser;
 mod bubblewrap;
+mod clone;
 mod error;
 mod git;
 mod guard;
@@ -19,6 +21,7 @@ mod kernel;
 mod mounts;
 mod paths;
 mod plan;
+mod pnpm;
 mod ports;
 mod project;
 mod tools;
@@ -28,8 +31,10 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use bubblewrap::{Unavailable, check_isolation};
+use clone::PrivateClone;
 use guard::Guard;
 use guard::standby::Standby;
 pub use guard::standby::clean_up;
@@ -46,6 +51,9 @@ pub use error::Error;
 use evermint_agent::{Agent, Signals};
 use evermint_environment::files::PublicFiles;
 
+/// How often the repositories are searched for worktrees that the user has added.
+const WORKTREE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
 /// Shows a warning to the user. It is never called while the command may be drawing on the terminal.
 pub type Warn = fn(&str);
 
@@ -56,6 +64,8 @@ pub struct Isolation {
     pub read: Vec<PathBuf>,
     /// Paths that it can change.
     pub write: Vec<PathBuf>,
+    /// Whether it works in a private clone, and cannot change the checkout.
+    pub uses_clone: bool,
     /// Where its home directory is stored.
     pub home: Home,
     /// Additional environment variables.
@@ -66,6 +76,14 @@ pub struct Isolation {
     pub hidden: Vec<PathBuf>,
     /// Directories that appear empty, except for paths inside them that are mounted explicitly.
     pub covered: Vec<PathBuf>,
+}
+
+/// The result of an isolated command.
+pub struct Finished {
+    /// Its exit status, or 128 plus the number of the signal that ended it.
+    pub status: i32,
+    /// The new branches in the user's repository with the commits from its clone.
+    pub branches: Vec<String>,
 }
 
 impl Isolation {
@@ -83,7 +101,7 @@ impl Isolation {
         command: &[String],
         signals: &mut Signals,
         warn: Warn,
-    ) -> Result<i32, Error> {
+    ) -> Result<Finished, Error> {
         let mut published = Vec::new();
         for port in &self.published {
             published.push((port.listen().await?, port.sandbox));
@@ -98,7 +116,8 @@ impl Isolation {
         let files = PublicFiles::create(&scratch.path().join("public"))?;
         let Plan {
             mut launch,
-            mut guard,
+            guard,
+            clone,
         } = Plan::new(self, agent, &files, entry, command, warn)?;
 
         let services = agent
@@ -124,8 +143,15 @@ impl Isolation {
         };
 
         let program = sandbox.program;
-        let standby =
-            Standby::start(&guard, program, scratch.path(), entry, warn).map_err(failed)?;
+        let standby = Standby::start(
+            &guard,
+            clone.as_ref().map(PrivateClone::directory),
+            program,
+            scratch.path(),
+            entry,
+            warn,
+        )
+        .map_err(failed)?;
         let connector = Arc::new(Mutex::new(sandbox.start(&files.dir).await.map_err(failed)?));
 
         let mut listeners = listeners.into_iter();
@@ -147,24 +173,20 @@ impl Isolation {
             ));
         }
 
-        let status = supervise_guarded(child, program, signals, &mut guard).await;
+        let status = supervise_guarded(child, program, signals, &guard).await;
         standby.finish(guard, warn);
-        Ok(status)
+        let branches = clone.map_or_else(Vec::new, |clone| clone.fetch_back(warn));
+        Ok(Finished { status, branches })
     }
 }
 
-/// The checks run in this task, because `supervise` reaps every child and would take the exit status of the guard's git.
-async fn supervise_guarded(
-    child: Pid,
-    program: Pid,
-    signals: &mut Signals,
-    guard: &mut Guard,
-) -> i32 {
+/// Waits for the command, and returns its exit status.
+async fn supervise_guarded(child: Pid, program: Pid, signals: &mut Signals, guard: &Guard) -> i32 {
     let mut running = std::pin::pin!(signals.supervise(child, program));
     loop {
-        match tokio::time::timeout(guard::CHECK_INTERVAL, &mut running).await {
+        match tokio::time::timeout(WORKTREE_CHECK_INTERVAL, &mut running).await {
             Ok(status) => return status,
-            Err(_) => guard.check(),
+            Err(_) => guard.lock_new_worktrees(),
         }
     }
 }

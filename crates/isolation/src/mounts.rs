@@ -47,6 +47,7 @@ pub(crate) enum Mount {
     Proc,
 }
 
+#[derive(Clone)]
 pub(crate) struct Mounts {
     /// Sorted by the path in the sandbox, so a directory comes before its contents.
     all: BTreeMap<PathBuf, Mount>,
@@ -55,6 +56,8 @@ pub(crate) struct Mounts {
     /// The real paths of those [`CREDENTIALS`] that exist.
     credentials: Vec<PathBuf>,
     never_in_a_project: Vec<PathBuf>,
+    /// Directories that are not mounted writable, although a command may have written to them.
+    untrusted: Vec<PathBuf>,
 }
 
 impl Mounts {
@@ -75,6 +78,7 @@ impl Mounts {
             ]),
             credentials: credentials.collect(),
             never_in_a_project: system.chain([home.clone()]).collect(),
+            untrusted: Vec::new(),
             home: home.clone(),
         };
 
@@ -215,6 +219,37 @@ impl Mounts {
         matches!(self.enclosing(path), Some((at, Mount::Write(source))) if at == source)
     }
 
+    /// Whether a real path has a read-only mount of its own.
+    pub(crate) fn is_read_only_mount(&self, path: &Path) -> bool {
+        matches!(self.all.get(path), Some(Mount::Read(source)) if source == path)
+    }
+
+    /// Shows `clone` in place of the project at `root`. Of the mounts in the project, only those in `kept` stay.
+    pub(crate) fn replace_project(&mut self, root: &Path, clone: &Path, kept: &[PathBuf]) {
+        let is_kept = |at: &Path| {
+            kept.iter()
+                .any(|path| path.starts_with(root) && at.starts_with(path))
+        };
+        self.all
+            .retain(|at, _| !at.starts_with(root) || is_kept(at));
+        self.insert(root, Mount::Write(clone.to_owned()));
+        self.untrusted.push(root.to_owned());
+    }
+
+    /// The same mounts, of which only the one at `writable` can be changed.
+    pub(crate) fn read_only_except(&self, writable: &Path) -> Self {
+        let mut restricted = self.clone();
+        for (at, mount) in &mut restricted.all {
+            if let Mount::Write(source) = mount
+                && at != writable
+            {
+                restricted.untrusted.push(source.clone());
+                *mount = Mount::Read(source.clone());
+            }
+        }
+        restricted
+    }
+
     /// The real paths of all writable mounts.
     pub(crate) fn writable(&self) -> impl Iterator<Item = &PathBuf> {
         self.all.values().filter_map(|mount| match mount {
@@ -223,9 +258,11 @@ impl Mounts {
         })
     }
 
-    /// Whether a real path is inside any writable mount.
+    /// Whether a real path is inside any writable mount, or another directory that a command may have written to.
     pub(crate) fn is_writable(&self, path: &Path) -> bool {
-        self.writable().any(|source| path.starts_with(source))
+        self.writable()
+            .chain(&self.untrusted)
+            .any(|source| path.starts_with(source))
     }
 
     /// Whether the command can change a file, or a link on the way to it.

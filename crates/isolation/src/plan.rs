@@ -4,16 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use crate::bubblewrap::FirstProgram;
+use crate::clone::PrivateClone;
 use crate::error::Error;
 use crate::git::{self, ActiveSetting, Git};
 use crate::guard::Guard;
 use crate::handover::Instructions;
 use crate::mounts::{Mount, Mounts, UNREADABLE};
 use crate::project::Project;
-use crate::{Isolation, Warn, browser, bubblewrap, failed, home, tools};
+use crate::{Isolation, Warn, browser, bubblewrap, failed, home, pnpm, tools};
 use evermint_agent::Agent;
 use evermint_environment::files::PublicFiles;
-use evermint_environment::process_variables;
+use evermint_environment::{names_certificates, process_variables};
 
 /// The variables that the command inherits, in addition to `LC_*`.
 #[rustfmt::skip]
@@ -34,6 +36,7 @@ pub(crate) struct Plan {
     /// The command line that starts the sandbox, up to the addresses for `enter`.
     pub(crate) launch: Command,
     pub(crate) guard: Guard,
+    pub(crate) clone: Option<PrivateClone>,
 }
 
 impl Plan {
@@ -55,7 +58,13 @@ impl Plan {
             program: tools::find_trusted("git", &mounts),
             scratch: scratch.to_owned(),
         };
-        project.mount_repository(&git, &mut mounts, warn);
+        if options.uses_clone {
+            project.check_clonable(&git, &mounts)?;
+            // It has to exist to be hidden.
+            home::create(&home::all_clones(&mounts.home))?;
+        } else {
+            project.mount_repository(&git, &mut mounts, warn);
+        }
         project.warn_of_exposure(&mounts, warn);
 
         let mut instructions = Instructions {
@@ -64,6 +73,7 @@ impl Plan {
         };
         let program = command.first().map_or("", String::as_str);
         let tool_secrets = tools::mount(&mut mounts, &mut instructions.variables, program);
+        pnpm::keep_store_location(&project.root, &mounts, &mut instructions.variables);
         browser::trust_agent(files, &mut mounts)?;
 
         let settings = git_settings(&git, &project, warn);
@@ -87,6 +97,17 @@ impl Plan {
         hide_own_files(options, agent, &project, &mut mounts)?;
         mounts.hide(scratch, Path::new(UNREADABLE));
 
+        let mut clone = None;
+        if options.uses_clone {
+            clone = Some(PrivateClone::create(
+                &project,
+                &git,
+                &settings,
+                &instructions.variables,
+                &mut mounts,
+            )?);
+        }
+
         let guard = Guard::new(&project, &git, &settings, &mut mounts, warn).map_err(failed)?;
         instructions.redirects = guard.redirects();
 
@@ -106,9 +127,14 @@ impl Plan {
         instructions.write(files)?;
 
         let mut launch =
-            bubblewrap::command(&mounts, &project.working_dir, scratch).map_err(failed)?;
+            bubblewrap::command(&mounts, &project.working_dir, scratch, FirstProgram::Enter)
+                .map_err(failed)?;
         launch.arg(OWN_PROGRAM).args(entry).arg(&files.dir);
-        Ok(Self { launch, guard })
+        Ok(Self {
+            launch,
+            guard,
+            clone,
+        })
     }
 }
 
@@ -118,7 +144,10 @@ fn environment(
     files: &PublicFiles,
 ) -> Result<BTreeMap<String, String>, Error> {
     let mut inherited = process_variables();
-    inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.starts_with("LC_"));
+    // The agent replaces the paths of CA certificates by those of copies, which have no private keys.
+    inherited.retain(|name, _| {
+        INHERITED.contains(&name.as_str()) || name.starts_with("LC_") || names_certificates(name)
+    });
     inherited.insert("HOME".to_owned(), home::of_user().display().to_string());
     inherited.extend(options.variables.clone());
 
@@ -210,7 +239,7 @@ fn hide_tool_secrets(
     Ok(())
 }
 
-/// Hides Evermint's keys, credentials and data, and the homes of other projects.
+/// Hides Evermint's keys, credentials and data, and the homes and clones of other runs.
 fn hide_own_files(
     options: &Isolation,
     agent: &Agent,
@@ -226,6 +255,7 @@ fn hide_own_files(
 
     let always = [
         home::all_project_homes(&mounts.home),
+        home::all_clones(&mounts.home),
         "/etc/evermint".into(),
         "/var/lib/evermint".into(),
     ];

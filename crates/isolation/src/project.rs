@@ -178,9 +178,7 @@ impl Project {
         let repository = git::common_directory(&git_dir);
 
         if !mounts.shows(repository) || !repository.starts_with(&self.root) {
-            let is_of_home =
-                repository == mounts.home.join(".git") || mounts.is_too_broad(repository);
-            let is_ours = !is_of_home && self.is_checkout_of(&git_dir, git);
+            let is_ours = self.is_own_outer_repository(&git_dir, git, mounts);
 
             if is_ours && !self.read.iter().any(|path| path == repository) {
                 mounts.bind(repository, self.access());
@@ -192,17 +190,45 @@ impl Project {
             }
         }
 
-        let objects = repository.join("objects");
-        let alternates = read_regular(&objects.join("info/alternates")).unwrap_or_default();
-        for line in String::from_utf8_lossy(&alternates).lines() {
-            let borrowed = resolve(&objects.join(line)).real;
+        for borrowed in borrowed_objects(repository) {
             if !mounts.shows(&borrowed) && borrowed.join("pack").is_dir() {
-                warn(&format!(
-                    "the repository borrows objects from {borrowed:?}; if you set that up, add the path with --read"
-                ));
+                warn(&borrowed_objects_problem(&borrowed));
             }
         }
         self.repository = Some(repository.to_owned());
+    }
+
+    /// Refuses to clone a repository that a pointer in the project has chosen, because the command would get its history.
+    pub(crate) fn check_clonable(&self, git: &Git, mounts: &Mounts) -> Result<(), Error> {
+        let Some(git_dir) = git::directory_of(&self.root) else {
+            return Err(failed(
+                "--clone needs a git checkout; start the command in one",
+            ));
+        };
+        let repository = git::common_directory(&git_dir);
+
+        let is_confirmed = |path: &Path| path.starts_with(&self.root) || mounts.shows(path);
+        if !is_confirmed(repository) && !self.is_own_outer_repository(&git_dir, git, mounts) {
+            return Err(failed(format!(
+                ".git points to {repository:?}, outside the project; if you set that up, add the path with --read"
+            )));
+        }
+        if repository.join("commondir").symlink_metadata().is_ok() {
+            return Err(failed(format!(
+                "{:?} makes git use another repository; remove that file",
+                repository.join("commondir")
+            )));
+        }
+        match borrowed_objects(repository).find(|dir| !is_confirmed(dir)) {
+            Some(borrowed) => Err(failed(borrowed_objects_problem(&borrowed))),
+            None => Ok(()),
+        }
+    }
+
+    fn is_own_outer_repository(&self, git_dir: &Path, git: &Git, mounts: &Mounts) -> bool {
+        let repository = git::common_directory(git_dir);
+        let is_of_home = repository == mounts.home.join(".git") || mounts.is_too_broad(repository);
+        !is_of_home && self.is_checkout_of(git_dir, git)
     }
 
     /// Whether a git directory outside the project points back to it.
@@ -222,6 +248,25 @@ impl Project {
                 && checkout.real == self.root
         })
     }
+}
+
+/// The real paths of the object directories in a repository's `alternates`.
+fn borrowed_objects(repository: &Path) -> impl Iterator<Item = PathBuf> {
+    let objects = repository.join("objects");
+    let alternates = read_regular(&objects.join("info/alternates")).unwrap_or_default();
+    let alternates = String::from_utf8_lossy(&alternates);
+    Vec::from_iter(
+        alternates
+            .lines()
+            .map(|line| resolve(&objects.join(line)).real),
+    )
+    .into_iter()
+}
+
+fn borrowed_objects_problem(borrowed: &Path) -> String {
+    format!(
+        "the repository borrows objects from {borrowed:?}; if you set that up, add the path with --read"
+    )
 }
 
 fn root_of<'a>(working_dir: &'a Path, mounts: &Mounts) -> &'a Path {

@@ -11,6 +11,7 @@ import mocks
 import pytest
 import uvicorn
 from cluster import Cluster, wait_for
+from laptop import enter_new_project, new_laptop
 from mocks.world import world
 from sandbox import Sandbox
 
@@ -70,3 +71,18 @@ def sandbox(cluster, tmp_path):
     cluster.repair()
     world.reset()
     return Sandbox(cluster, next(WORKSPACES), tmp_path)
+
+
+@pytest.fixture(scope="module")
+def user(site):
+    with new_laptop(site) as laptop:
+        laptop.start_working()
+        laptop.write("private/notes", "private-text")
+        yield laptop
+
+
+@pytest.fixture
+def laptop(user):
+    """The user, in a new repository."""
+    enter_new_project(user)
+    return user

@@ -1,6 +1,7 @@
 """A user other than root, with a home directory and an installed `evermint`."""
 
 import contextlib
+import itertools
 import json
 import os
 import shlex
@@ -18,6 +19,8 @@ from sandbox import HERE
 NOBODY = ["setpriv", "--reuid", "65534", "--regid", "65534", "--clear-groups"]
 ROOT = HERE.parents[2]
 IDENTITY = "git config --global user.name Developer; git config --global user.email developer@example.com"
+PROJECTS = (f"code/{n}/project" for n in itertools.count())
+MONITOR = "core.fsmonitor 'touch ~/ran; false'"
 
 
 class Laptop:
@@ -82,3 +85,30 @@ def new_laptop(site, home=None):
         finally:
             laptop.directory = laptop.home
             laptop.run("evermint down")
+
+
+def hook(path):
+    return f"mkdir -p $(dirname {path}); echo 'touch ~/ran' > {path}; chmod +x {path}"
+
+
+def enter_new_project(laptop):
+    project = next(PROJECTS)
+    laptop.write(f"{project}/web/page", "text")
+    laptop.directory = laptop.home / project
+    laptop.run("rm -f ~/ran; git init -q; git add .; git commit -qm first")
+
+
+@contextlib.contextmanager
+def paused(laptop, before, after, options=""):
+    """Runs an isolated script that waits in its middle."""
+    shell = laptop.shell("exec " + isolated(f"{before}\necho; read -r\n{after}", options))
+    with subprocess.Popen(**shell, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as agent:
+        assert agent.stdout.readline()
+        yield agent
+        agent.communicate("\n", timeout=60)
+
+
+def files_to_review(output):
+    """The files in the warning at the end of an isolated run."""
+    report = output.partition("REVIEW THESE FILES")[2]
+    return [line.strip() for line in report.splitlines() if line.startswith("    ")]

@@ -1,38 +1,26 @@
 """What an isolated program can leave behind in a project, and the options for daily use."""
 
-import contextlib
-import itertools
 import re
 import subprocess
 import urllib.request
 
 import pytest
 from cluster import wait_for
-from laptop import isolated, new_laptop
+from laptop import MONITOR, enter_new_project, files_to_review, hook, isolated, paused
 from mocks.world import world
 from sandbox import PROVIDERS
 
-PROJECTS = (f"code/{n}/project" for n in itertools.count())
-MONITOR = "core.fsmonitor 'touch ~/ran; false'"
 NEXT_COMMANDS = "git status; git rebase --continue; git commit --allow-empty -m next; git push"
 NESTED = "git init -q a/b; git -C a/b commit -q --allow-empty -m b; git add a/b"
 SUBMODULE = "git clone -q . ../lib; git -c protocol.file.allow=always submodule add -q $PWD/../lib lib"
-
-
-def hook(path):
-    return f"mkdir -p $(dirname {path}); echo 'touch ~/ran' > {path}; chmod +x {path}"
-
 
 # What the user has done before, and what the program does.
 LEFT_BEHIND = {
     "config": ("", f"git config {MONITOR}"),
     "hook": ("", hook(".git/hooks/post-commit")),
     "no-hooks-directory": ("rm -r .git/hooks", hook(".git/hooks/post-commit")),
-    "hooks-path": ("git config core.hooksPath tools/hooks", hook("tools/hooks/post-commit")),
-    "moved-hooks-path": ("mkdir -p t/h; git config core.hooksPath t/h", f"mv t u; {hook('t/h/post-commit')}"),
     "linked-hook": ("touch check; ln -s ../../check .git/hooks/pre-commit", hook("check")),
     "husky": ("mkdir -p .husky/_; git config core.hooksPath .husky/_", hook(".husky/_/post-commit")),
-    "include": ("git config include.path ../shared", f"git config -f shared {MONITOR}"),
     "replaced": ("", f"cp -rL .git new; git config -f new/config {MONITOR}; mv .git old && mv new .git"),
     "commondir": (
         "",
@@ -56,37 +44,12 @@ LEFT_BEHIND = {
     ),
 }
 
-
-@pytest.fixture(scope="module")
-def user(site):
-    with new_laptop(site) as laptop:
-        laptop.start_working()
-        laptop.write("private/notes", "private-text")
-        yield laptop
-
-
-@pytest.fixture
-def laptop(user):
-    """The user, in a new repository."""
-    enter_new_project(user)
-    return user
-
-
-def enter_new_project(laptop):
-    project = next(PROJECTS)
-    laptop.write(f"{project}/web/page", "text")
-    laptop.directory = laptop.home / project
-    laptop.run("rm -f ~/ran; git init -q; git add .; git commit -qm first")
-
-
-@contextlib.contextmanager
-def paused(laptop, before, after, options=""):
-    """Runs an isolated script that waits in its middle."""
-    shell = laptop.shell("exec " + isolated(f"{before}\necho; read -r\n{after}", options))
-    with subprocess.Popen(**shell, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True) as agent:
-        assert agent.stdout.readline()
-        yield agent
-        agent.communicate("\n", timeout=60)
+# The user's configuration names a place in the working tree, where Evermint changes nothing.
+IN_WORKING_TREE = {
+    "hooks-path": ("git config core.hooksPath tools/hooks", hook("tools/hooks/post-commit")),
+    "moved-hooks-path": ("mkdir -p t/h; git config core.hooksPath t/h", f"mv t u; {hook('t/h/post-commit')}"),
+    "include": ("git config include.path ../shared", f"git config -f shared {MONITOR}"),
+}
 
 
 @pytest.mark.parametrize("case", LEFT_BEHIND)
@@ -99,6 +62,14 @@ def test_git_runs_nothing_that_the_program_left_behind(laptop, case):
     done = laptop.attempt(f"{before}\n{isolated(f'set +e; {script}; echo finished')}\nset +e; {NEXT_COMMANDS}")
     assert "finished" in done.stdout
     assert not (laptop.home / "ran").exists()
+
+
+@pytest.mark.parametrize(
+    ("case", "path"), [("hooks-path", "tools/hooks"), ("moved-hooks-path", "t/h"), ("include", "shared")]
+)
+def test_what_git_would_run_from_the_working_tree_is_reported(laptop, case, path):
+    before, script = IN_WORKING_TREE[case]
+    assert files_to_review(laptop.run(f"{before}\n{isolated(script)}")) == [path]
 
 
 def test_the_project_is_checked_even_if_the_agent_is_killed(laptop):
@@ -129,10 +100,10 @@ def test_the_files_of_editors_and_coding_agents_are_protected(laptop):
 
     script = f"""set +e; mv .vscode moved; mkdir .claude .codex .vscode; ln -s ~/private .gemini
         for file in {" ".join(existing + missing)}; do rm -f $file; echo planted > $file; done; true"""
-    assert "--write .mcp.json" in laptop.run(isolated(script))
+    created = [".claude/settings.json", ".codex/config.toml", ".gemini", ".mcp.json"]
+    assert files_to_review(laptop.run(isolated(script))) == created
     assert laptop.run(f"cat {' '.join(existing)} ~/private/settings.json") == ""
-    assert not [name for name in [*missing, ".gemini"] if (laptop.directory / name).exists()]
-    assert laptop.run("cat .mcp.json.quarantined-*") == "planted\n"
+    assert laptop.run("ls .vscode; cat .mcp.json") == "tasks.json\nplanted\n"
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use evermint_isolation::{
-    Error, Home, Isolation, PublishedPort, clean_up, connect_published_ports, enter,
+    Error, Finished, Home, Isolation, PublishedPort, clean_up, connect_published_ports, enter,
 };
 use evermint_process::exit::advised;
 use evermint_process::stdio::note;
@@ -25,6 +25,10 @@ pub(super) struct IsolationArgs {
     /// only through the agent. Needs Linux and bubblewrap.
     #[arg(long)]
     isolate: bool,
+    /// Let the isolated command work in a private clone of the project. When it exits, its commits and uncommitted changes
+    /// are fetched into branches named isolated/…, and your checkout is unchanged.
+    #[arg(long, requires = "isolate")]
+    clone: bool,
     /// Keep the isolated command's home directory between runs in this project.
     #[arg(long, requires = "isolate", conflicts_with = "home")]
     keep_home: bool,
@@ -99,6 +103,14 @@ pub(super) fn with_advice(error: Error) -> anyhow::Error {
     }
 }
 
+/// Tells the user where the work from a clone is, and returns the command's exit status.
+pub(super) fn report(finished: Finished) -> i32 {
+    for branch in &finished.branches {
+        note(&format!("the command's work is in the branch {branch}"));
+    }
+    finished.status
+}
+
 impl IsolationArgs {
     /// `None` without --isolate.
     pub(super) fn plan(&self, client: &ClientArgs, agent: &AgentArgs) -> Option<Isolation> {
@@ -124,6 +136,7 @@ impl IsolationArgs {
         Some(Isolation {
             read: self.read.clone(),
             write: self.write.clone(),
+            uses_clone: self.clone,
             home,
             variables: variables.collect(),
             published: self.publish.clone(),

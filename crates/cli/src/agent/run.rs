@@ -148,6 +148,7 @@ impl AgentRunArgs {
                     isolation::warn,
                 )
                 .await
+                .map(isolation::report)
                 .map_err(isolation::with_advice),
             None => {
                 let mut variables = agent.environment().map_err(explained)?;

@@ -27,18 +27,37 @@ pub(crate) struct Git {
 /// A setting that applies in the working directory.
 pub(crate) struct ActiveSetting {
     pub(crate) is_global: bool,
+    /// Whether it belongs to the repository.
+    pub(crate) is_local: bool,
     pub(crate) file: PathBuf,
     pub(crate) setting: Setting,
 }
 
 impl Git {
-    fn config(&self, dir: &Path) -> io::Result<Command> {
+    /// git without arguments, in `dir`.
+    pub(crate) fn command(&self, dir: &Path) -> io::Result<Command> {
         let program = self
             .program
             .as_ref()
             .ok_or_else(|| io::Error::other("git is not in the PATH"))?;
         let mut command = Command::new(program);
-        command.arg("config").current_dir(dir).stdin(Stdio::null());
+        command.current_dir(dir).stdin(Stdio::null());
+
+        // In a git hook, these would lead to another repository than that in `dir`.
+        for name in [
+            "GIT_COMMON_DIR",
+            "GIT_DIR",
+            "GIT_INDEX_FILE",
+            "GIT_WORK_TREE",
+        ] {
+            command.env_remove(name);
+        }
+        Ok(command)
+    }
+
+    fn config(&self, dir: &Path) -> io::Result<Command> {
+        let mut command = self.command(dir)?;
+        command.arg("config");
         Ok(command)
     }
 
@@ -58,6 +77,7 @@ impl Git {
             .filter_map(|[scope, origin, setting]| {
                 Some(ActiveSetting {
                     is_global: *scope == "global",
+                    is_local: *scope == "local",
                     file: root.join(origin.strip_prefix("file:")?),
                     setting: Setting::from_listing(setting),
                 })
@@ -117,13 +137,11 @@ impl Git {
     }
 }
 
-fn output(command: &mut Command) -> io::Result<String> {
+/// Runs git, and returns its standard output. Its messages are left out, because they may quote a secret or terminal escapes.
+pub(crate) fn output(command: &mut Command) -> io::Result<String> {
     let output = command.output()?;
     if !output.status.success() {
-        return Err(io::Error::other(format!(
-            "`git config` failed ({})",
-            output.status
-        )));
+        return Err(io::Error::other(format!("git failed ({})", output.status)));
     }
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

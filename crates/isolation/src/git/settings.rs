@@ -1,4 +1,7 @@
-//! Classifies git settings. The lists are allowlists, because git and its extensions keep adding settings that run commands.
+//! Classifies git settings.
+//!
+//! git and its extensions keep adding settings that run commands. So a command's own changes are kept only if they are on an
+//! allowlist. A change that may be the user's is reverted only if it is known to run a command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +38,21 @@ const BOOKKEEPING: &[&str] = &[
 #[rustfmt::skip]
 const REMOTES: &[&str] = &[
     "branch.*.pushremote", "branch.*.remote", "remote.*.pushurl", "remote.*.url", "remote.pushdefault", "submodule.*.url",
+];
+
+/// The settings of git-config(1) and Git LFS that name a program, or a place with more settings or hooks.
+#[rustfmt::skip]
+const COMMANDS: &[&str] = &[
+    "alias.*", "branch.*.mergeoptions", "browser.*.cmd", "browser.*.path", "core.alternaterefscommand", "core.askpass",
+    "core.editor", "core.fsmonitor", "core.gitproxy", "core.hookspath", "core.pager", "core.sshcommand", "core.worktree",
+    "credential.helper", "credential.*.helper", "diff.external", "diff.*.command", "diff.*.textconv", "difftool.*.cmd",
+    "difftool.*.path", "filter.*", "gc.recentobjectshook", "gpg.program", "gpg.*.program", "gpg.ssh.defaultkeycommand",
+    "guitool.*.cmd", "hook.*", "imap.tunnel", "include.path", "includeif.*", "init.templatedir", "instaweb.*",
+    "interactive.difffilter", "lfs.customtransfer.*", "lfs.extension.*", "man.*.cmd", "man.*.path", "merge.*.driver",
+    "mergetool.*.cmd", "mergetool.*.path", "pager.*", "protocol.allow", "protocol.ext.allow", "pull.octopus", "pull.twohead",
+    "remote.*.receivepack", "remote.*.uploadpack", "remote.*.vcs", "sendemail.*cmd", "sendemail.*smtpserver",
+    "sequence.editor", "submodule.*.update", "tar.*.command", "trailer.*.cmd", "trailer.*.command",
+    "uploadpack.packobjectshook",
 ];
 
 /// The values that `git lfs install` writes.
@@ -100,6 +118,21 @@ impl Setting {
         is_network_url(&self.value) || (is_known_name && !self.key.ends_with("url"))
     }
 
+    /// Whether a setting that is not [harmless](Self::is_harmless) is known to make git run a program.
+    pub(crate) fn can_run_command(&self) -> bool {
+        // A push to a path runs the hooks there.
+        if self.names_remote() {
+            return true;
+        }
+
+        let is_switch = ["true", "false"].contains(&self.value.as_str());
+        let is_switch = is_switch && self.is_any(&["core.fsmonitor", "pager.*"]);
+
+        // Such an alias does nothing until the user calls it by a name that git does not have itself.
+        let is_git_alias = self.is_any(&["alias.*"]) && !self.value.starts_with(['!', '-']);
+        self.is_any(COMMANDS) && !is_switch && !is_git_alias
+    }
+
     pub(crate) fn names_remote(&self) -> bool {
         self.is_any(REMOTES)
     }
@@ -134,7 +167,7 @@ pub(crate) fn changed_keys<'a>(before: &'a [Setting], after: &'a [Setting]) -> B
 }
 
 /// Writes settings in the syntax of a configuration file.
-pub(super) fn format<'a>(settings: impl IntoIterator<Item = &'a Setting>) -> String {
+pub(crate) fn format<'a>(settings: impl IntoIterator<Item = &'a Setting>) -> String {
     let escape = |text: &str| {
         text.replace('\\', "\\\\")
             .replace('"', "\\\"")

@@ -12,10 +12,10 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::Scope;
+use super::config_changes::{Changes, list};
 use crate::git::Git;
-use crate::git::settings::{Setting, changed_keys};
 use crate::mounts::{Mount, Mounts};
-use crate::paths::{Entry, read_regular, resolve};
+use crate::paths::{Entry, read_regular};
 
 pub(super) const CONFIG_FILES: [&str; 2] = ["config", "config.worktree"];
 
@@ -133,18 +133,9 @@ impl Configs {
         }
         let before = self.git.parse(&copy.content_at_start)?;
         let after = self.git.parse(&content)?;
-        let (mut kept, mut dropped) = classify(&before, &after, &copy.original, scope);
-
-        // A changed address runs nothing, but it would send the user's next push elsewhere.
-        let redirects_push = |key: &mut &str| {
-            let remote = key
-                .strip_suffix(".pushurl")
-                .or_else(|| key.strip_suffix(".url"));
-            let existed = remote
-                .is_some_and(|remote| before.iter().any(|old| old.key == format!("{remote}.url")));
-            (existed || *key == "remote.pushdefault") && after.iter().any(|new| new.key == *key)
-        };
-        dropped.extend(kept.extract_if(.., redirects_push));
+        let changes = Changes::between(&before, &after, &copy.original, scope);
+        let kept = changes.harmless;
+        let dropped = [changes.commands, changes.redirects, changes.unknown].concat();
 
         if !dropped.is_empty() {
             let shown = scope.display(&copy.original);
@@ -169,26 +160,32 @@ impl Configs {
         lock.remove().and(written)
     }
 
-    /// Reverts the unsafe changes in a file that the command could write directly.
+    /// Checks a file that both the command and the user could write directly.
     ///
-    /// That is the case in a nested or new repository, and after git has replaced the file from outside the sandbox.
+    /// That is the case in a nested or new repository, and after git has replaced the file from outside the sandbox. New
+    /// commands are reverted. Other changes stay, and are reported unless they are known to be harmless.
     pub(super) fn review(&mut self, path: &Path, scope: &mut Scope) {
         let Ok(entry) = Entry::at(path) else { return };
         let accepted = self.accepted.get(path).cloned().unwrap_or_default();
+        let shown = scope.display(path);
 
-        let (safe, problem) = match self.without_unsafe_changes(&entry, &accepted, path, scope) {
-            Ok(reviewed) => reviewed,
-            Err(error) => (
-                accepted,
-                Some(format!("changes that could not be checked ({error})")),
-            ),
-        };
+        let review = self
+            .compare(&entry, &accepted, path, scope)
+            .unwrap_or_else(|error| Review {
+                content: accepted,
+                reverted: Some(format!("changes that could not be checked ({error})")),
+                reported: None,
+            });
 
-        if let Some(problem) = problem {
-            let shown = scope.display(path);
+        if let Some(keys) = review.reported {
+            scope.warn(format!(
+                "{keys} in {shown} changed during the run; if you did not do that, correct it before you use git"
+            ));
+        }
+        if let Some(problem) = review.reverted {
             let replaced = entry
                 .quarantine()
-                .and_then(|name| entry.create(&safe).map(|()| name));
+                .and_then(|name| entry.create(&review.content).map(|()| name));
             scope.warn(match replaced {
                 Ok(name) => format!(
                     "{shown} had {problem}, which could run code outside the sandbox and were \
@@ -200,40 +197,63 @@ impl Configs {
                 ),
             });
         }
-        self.accepted.insert(path.to_owned(), safe);
+        self.accepted.insert(path.to_owned(), review.content);
     }
 
-    /// Returns the content that the file should have, and a description of what is left out.
-    fn without_unsafe_changes(
+    fn compare(
         &self,
         entry: &Entry,
         accepted: &[u8],
         path: &Path,
         scope: &Scope,
-    ) -> io::Result<(Vec<u8>, Option<String>)> {
+    ) -> io::Result<Review> {
         replace_copied_link(entry, path)?;
         let content = entry.read()?;
         if content == accepted {
-            return Ok((content, None));
+            return Ok(Review {
+                content,
+                reverted: None,
+                reported: None,
+            });
         }
 
         let before = self.git.parse(accepted)?;
         let after = self.git.parse(&content)?;
-        let (kept, dropped) = classify(&before, &after, path, scope);
-        if dropped.is_empty() {
-            return Ok((content, None));
-        }
+        let changes = Changes::between(&before, &after, path, scope);
+        let reported = [changes.redirects, changes.unknown].concat();
+        let mut review = Review {
+            content,
+            reverted: None,
+            reported: (!reported.is_empty()).then(|| list(&reported)),
+        };
 
-        // The accepted text may be the command's, and end in a way that changes the meaning of appended lines.
-        let safe = self.git.update(accepted, &kept, &after)?;
-        if !classify(&before, &self.git.parse(&safe)?, path, scope)
-            .1
-            .is_empty()
-        {
-            return Err(io::Error::other("its syntax is ambiguous"));
+        if !changes.commands.is_empty() {
+            review.content = self
+                .git
+                .update(&review.content, &changes.commands, &before)?;
+            review.reverted = Some(format!("changes to {}", list(&changes.commands)));
+
+            // The text may end in a way that changes the meaning of the lines that were appended.
+            let restored = self.git.parse(&review.content)?;
+            if !Changes::between(&before, &restored, path, scope)
+                .commands
+                .is_empty()
+            {
+                return Err(io::Error::other("its syntax is ambiguous"));
+            }
         }
-        Ok((safe, Some(format!("changes to {}", list(&dropped)))))
+        Ok(review)
     }
+}
+
+/// The result of checking a configuration file.
+struct Review {
+    /// What the file should contain.
+    content: Vec<u8>,
+    /// Describes what `content` leaves out.
+    reverted: Option<String>,
+    /// The keys that the user should look at.
+    reported: Option<String>,
 }
 
 /// If the command has copied a repository, the copy has the link too. This turns it back into an ordinary file.
@@ -245,63 +265,4 @@ fn replace_copied_link(entry: &Entry, path: &Path) -> io::Result<()> {
         entry.create(&content)?;
     }
     Ok(())
-}
-
-/// Splits the changed keys of the file at `path` into harmless ones and others.
-fn classify<'a>(
-    before: &'a [Setting],
-    after: &'a [Setting],
-    path: &Path,
-    scope: &Scope,
-) -> (Vec<&'a str>, Vec<&'a str>) {
-    let is_safe = |setting: &Setting, all: &[Setting]| {
-        let target = || {
-            resolve(
-                &path
-                    .with_file_name("")
-                    .join(setting.value.trim_start_matches("file://")),
-            )
-        };
-        if setting.key == "core.worktree" {
-            // Every submodule has this setting.
-            let target = target();
-            return path.iter().any(|name| name == "modules")
-                && target.links.is_empty()
-                && scope.is_writable(&target.real)
-                && !super::is_protected_name(&target.real);
-        }
-
-        // A repository at a local path is either out of the command's reach or reviewed like this one.
-        let is_local_remote = setting.names_remote()
-            && (setting.value.starts_with('/') || setting.value.starts_with("file:///"))
-            && !scope
-                .kept_home
-                .as_ref()
-                .is_some_and(|home| target().real.starts_with(home));
-        is_local_remote || setting.is_harmless(all)
-    };
-
-    let usable: Vec<_> = after
-        .iter()
-        .filter(|new| before.contains(new) || is_safe(new, &[]))
-        .cloned()
-        .collect();
-    changed_keys(before, after).into_iter().partition(|key| {
-        // Removing a setting can be unsafe too, such as a `core.hooksPath` that turns hooks off.
-        let mut old = before.iter().filter(|setting| setting.key == *key);
-        let mut new = after.iter().filter(|setting| setting.key == *key);
-        old.all(|old| old.names_remote() || old.key == "core.worktree" || is_safe(old, before))
-            && new.all(|new| is_safe(new, &usable))
-    })
-}
-
-/// Lists keys for a message. A subsection can be a URL with a password, so it is left out.
-fn list(keys: &[&str]) -> String {
-    let shown = keys
-        .iter()
-        .map(|key| match key.split('.').collect::<Vec<_>>().as_slice() {
-            [section, _, .., name] => format!("{section}.*.{name}"),
-            _ => (*key).to_owned(),
-        });
-    shown.collect::<Vec<_>>().join(", ")
 }

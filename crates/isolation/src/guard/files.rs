@@ -1,9 +1,10 @@
 //! Protects the project files that editors, shells, hook managers and coding agents execute automatically.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
@@ -14,8 +15,8 @@ use crate::git::user::expand_home;
 use crate::mounts::{Mount, Mounts};
 use crate::paths::{FileId, entries, file_id, read_regular, resolve};
 
-/// Names that are read-only if they exist. A missing one cannot be created, unless it lists entries: then the command may
-/// create the directory, but not those entries.
+/// Names that are read-only if they exist. A missing one is reported if it appears. If it lists entries, only those are
+/// reported, and not the directory.
 #[rustfmt::skip]
 const PROTECTED: &[(&str, &[&str])] = &[
     // Coding agents
@@ -61,10 +62,7 @@ pub(super) struct ProtectedFiles(BTreeMap<PathBuf, Expected>);
 enum Expected {
     Missing,
     Link(PathBuf),
-    ReadOnly {
-        file: FileId,
-        parent: Option<FileId>,
-    },
+    ReadOnly(Identity),
 }
 
 impl ProtectedFiles {
@@ -87,8 +85,12 @@ impl ProtectedFiles {
             }
         }
 
+        // The command cannot create this inside a read-only directory. git does not show an empty directory.
         let worktrees = dir.join(WORKTREES);
-        if worktrees.is_dir() && resolve(&worktrees).links.is_empty() && mounts.shows_writable(dir)
+        if resolve(&worktrees).links.is_empty()
+            && mounts.shows_writable(dir)
+            && dir.join(".git").exists()
+            && (worktrees.is_dir() || fs::create_dir(&worktrees).is_ok())
         {
             mounts.bind(&worktrees, Mount::Write);
         }
@@ -106,6 +108,7 @@ impl ProtectedFiles {
             is_global,
             file,
             setting,
+            ..
         } in settings
         {
             let named = expand_home(&setting.value, &mounts.home);
@@ -139,7 +142,7 @@ impl ProtectedFiles {
         if !mounts.shows_writable(&path) || scope.is_lifted(&path) || path.is_symlink() {
             return;
         }
-        let Some(file) = file_id(&path) else {
+        let Some(file) = identity(&path) else {
             self.0.insert(path, Expected::Missing);
             return;
         };
@@ -156,38 +159,56 @@ impl ProtectedFiles {
             self.protect(&entry.path(), scope, mounts);
         }
 
-        let parent = path.parent().and_then(file_id);
-        self.0.insert(path, Expected::ReadOnly { file, parent });
+        self.0.insert(path, Expected::ReadOnly(file));
     }
 
-    pub(super) fn check(&self, scope: &mut Scope) {
+    /// The paths that are mounted read-only.
+    pub(super) fn read_only(&self) -> impl Iterator<Item = &Path> {
+        let mounted = self
+            .0
+            .iter()
+            .filter(|(_, expected)| matches!(expected, Expected::ReadOnly(_)));
+        mounted.map(|(path, _)| path.as_path())
+    }
+
+    /// The protected paths that were created or replaced since the start.
+    ///
+    /// Only a process outside the sandbox can replace a mount point. The kernel then drops the mount, so that the command can
+    /// write the new file too.
+    pub(super) fn changed(&self) -> BTreeSet<PathBuf> {
+        let mut changed = BTreeSet::new();
         for (path, expected) in &self.0 {
-            // No parent was a link at the start.
-            let Some(dir) = path.parent() else { continue };
             let current = file_id(path);
+
+            // No parent was a link at the start.
+            let dir = path.parent().unwrap_or(path);
             if (current.is_some() || dir.is_symlink())
-                && let Some((link, _)) = resolve(dir).links.first()
+                && let Some((link, _)) = resolve(dir).links.into_iter().next()
             {
-                scope.quarantine(link);
+                changed.insert(link);
                 continue;
             }
 
-            let Some(current) = current else { continue };
-            match expected {
-                Expected::Link(target) if path.read_link().is_ok_and(|now| now == *target) => {}
-                Expected::ReadOnly { file, .. } if current == *file => {}
-                // Only a process outside the sandbox can replace a mount point, and the kernel then drops the mount.
-                Expected::ReadOnly { parent, .. } if file_id(dir) == *parent => {
-                    scope.warn(format!(
-                        "{} was replaced from outside the sandbox, which made it writable for the \
-                         rest of the run; review it",
-                        scope.display(path)
-                    ))
+            let is_unchanged = match expected {
+                Expected::Missing => false,
+                Expected::Link(target) => path.read_link().is_ok_and(|now| now == *target),
+                Expected::ReadOnly(version) => {
+                    current.is_some() && identity(path) == Some(*version)
                 }
-                _ => scope.quarantine(path),
+            };
+            if current.is_some() && !is_unchanged {
+                changed.insert(path.clone());
             }
         }
+        changed
     }
+}
+
+/// Identifies a file. File systems reuse the inode of a deleted file at once, so the time of creation is needed too.
+type Identity = (FileId, Option<SystemTime>);
+
+fn identity(path: &Path) -> Option<Identity> {
+    Some((file_id(path)?, path.symlink_metadata().ok()?.created().ok()))
 }
 
 /// Husky regenerates `.husky/_` during every `npm install`, and fails if it cannot. So the command gets a disposable copy.

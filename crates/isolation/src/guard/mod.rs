@@ -1,11 +1,13 @@
 //! Keeps an isolated command from leaving behind something that git, an editor or a coding agent would run automatically.
 //!
-//! Existing files are mounted read-only. A mount cannot stop a file from being created, and placeholders for all of them would
-//! show up in `git status`. So the guard also checks the project while the command runs and after it exits, and renames what
-//! should not be there. It never deletes a file, because it cannot tell the command's changes from the user's.
+//! Existing files are mounted read-only. A mount cannot stop a file from being created, so the guard checks the project once,
+//! after the command has exited. It cannot tell the command's changes from the user's. It therefore only reports files in the
+//! working tree (`files`), and disables only hooks and commands inside git directories (`repositories`, `config`).
 
 mod config;
+mod config_changes;
 mod files;
+mod hooks;
 mod repositories;
 mod scan;
 pub(crate) mod standby;
@@ -13,7 +15,6 @@ pub(crate) mod standby;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 pub(crate) use files::is_protected_name;
 use serde::{Deserialize, Serialize};
@@ -23,9 +24,6 @@ use crate::git::{self, ActiveSetting, Git};
 use crate::mounts::Mounts;
 use crate::paths::{ChangeTime, Entry, change_time};
 use crate::project::Project;
-
-/// Time between checks while the command runs.
-pub(crate) const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How deep repositories are searched in a directory other than the project, which may be a large cache.
 const OTHER_DIRECTORY_DEPTH: usize = 2;
@@ -109,6 +107,7 @@ impl Guard {
             .files
             .protect_named_by_git(settings, &project.root, &guard.scope, mounts);
         files::copy_husky_scripts(&project.root, &git.scratch, mounts)?;
+        hooks::add_checks(project, &guard.files, &git.scratch, mounts)?;
         Ok(guard)
     }
 
@@ -124,7 +123,7 @@ impl Guard {
             .search_later(root, depth, survey.complete_depth);
         self.files.protect_directory(root, &self.scope, mounts);
 
-        // Mount points cannot be deleted. Clones inside a checkout are usually build products, so they are only watched.
+        // Mount points cannot be deleted. Clones inside a checkout are usually build products, so they are only checked at the end.
         let is_checkout = git::directory_of(root).is_some();
         for checkout in &survey.checkouts {
             let Some(git_dir) = git::directory_of(checkout) else {
@@ -175,19 +174,30 @@ impl Guard {
         self.repositories.configs.redirects()
     }
 
-    /// Checks the known locations. This is cheap enough to repeat while the command runs.
-    pub(crate) fn check(&mut self) {
-        self.files.check(&mut self.scope);
-        self.repositories.check(&mut self.scope);
+    /// Keeps the command's `git worktree prune` from deleting a worktree that the user has added since the start.
+    pub(crate) fn lock_new_worktrees(&self) {
+        self.repositories.lock_new_worktrees(&self.scope);
     }
 
     /// Checks the whole project after the last process in the sandbox has exited.
     pub(crate) fn finish(mut self, warn: Warn) {
         self.repositories.finish(&mut self.scope);
-        self.files.check(&mut self.scope);
-
         for warning in &self.scope.warnings {
             warn(warning);
+        }
+
+        // This comes last, where the user sees it.
+        let changed = self.files.changed();
+        if !changed.is_empty() {
+            let list = String::from_iter(
+                changed
+                    .iter()
+                    .map(|path| format!("\n    {}", self.scope.display(path))),
+            );
+            warn(&format!(
+                "REVIEW THESE FILES before you use git, an editor or a coding agent in this project:{list}\n  \
+                 They were created or replaced during the run, by you or by the command, and can run code outside the sandbox."
+            ));
         }
     }
 }
@@ -222,11 +232,13 @@ impl Scope {
             self.warnings.insert(warning);
         } else {
             self.warnings.insert(
-                "there were more warnings; look for files named *.quarantined-*".to_owned(),
+                "there were more warnings; look for files named *.quarantined-* in git directories"
+                    .to_owned(),
             );
         }
     }
 
+    /// Renames one of git's own files, so that git ignores it.
     fn quarantine(&mut self, path: &Path) {
         if !self.covers(path) {
             return;
@@ -236,8 +248,7 @@ impl Scope {
         match Entry::at(path).and_then(|entry| entry.quarantine()) {
             Ok(name) => self.warn(format!(
                 "{shown} was written during the run and could run code outside the sandbox, so it \
-                 was renamed to {}; review it before you rename it back, or allow it with --write \
-                 {shown}",
+                 was renamed to {}; if it is yours, rename it back",
                 name.escape_debug()
             )),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -1,6 +1,6 @@
 //! Protects the hooks, the configuration and the worktrees of the git repositories that a command can write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,7 +18,7 @@ use crate::paths::{
 };
 use crate::project::worktrees;
 
-/// Most repositories and submodules that get mounts, each of which delays the start. Any others are only watched.
+/// Most repositories and submodules that get mounts, each of which delays the start. Any others are only checked at the end.
 const SEALED_MAX: usize = 16;
 
 /// The content of `commondir` in every linked worktree.
@@ -36,8 +36,8 @@ fn version(path: &Path) -> Option<Version> {
 pub(super) struct Repositories {
     pub(super) configs: Configs,
     trees: Vec<Tree>,
-    /// The git directories that existed at the start, and the version of their index at the last check.
-    known: BTreeMap<PathBuf, Option<Version>>,
+    /// The git directories that existed at the start.
+    known: BTreeSet<PathBuf>,
     /// The hooks and other sensitive files that existed at the start.
     trusted: BTreeSet<Version>,
     sealed: BTreeSet<PathBuf>,
@@ -61,7 +61,7 @@ impl Repositories {
         Self {
             configs: Configs::new(git),
             trees: Vec::new(),
-            known: BTreeMap::new(),
+            known: BTreeSet::new(),
             trusted: BTreeSet::new(),
             sealed: BTreeSet::new(),
             read_only_hooks: BTreeSet::new(),
@@ -82,11 +82,10 @@ impl Repositories {
 
     /// Accepts the current state of a git directory, and of its worktrees and submodules.
     pub(super) fn record(&mut self, dir: &Path, scope: &Scope, mounts: &mut Mounts) {
-        if !scope.is_writable(dir) || self.known.contains_key(dir) {
+        if !scope.is_writable(dir) || self.known.contains(dir) {
             return;
         }
-        self.known
-            .insert(dir.to_owned(), version(&dir.join("index")));
+        self.known.insert(dir.to_owned());
         self.configs.record(dir);
 
         let hooks = entries(&dir.join("hooks")).map(|entry| entry.path());
@@ -138,7 +137,7 @@ impl Repositories {
         // A mount point cannot be renamed or replaced.
         mounts.bind(repository, Mount::Write);
 
-        for dir in self.known.keys().filter(|dir| dir.starts_with(repository)) {
+        for dir in self.known.iter().filter(|dir| dir.starts_with(repository)) {
             // Mounts would keep `git worktree remove` from deleting a worktree inside the project.
             let is_worktree = git::common_directory(dir) != dir;
             let is_removable = is_worktree
@@ -182,28 +181,12 @@ impl Repositories {
         Ok(links)
     }
 
-    pub(super) fn check(&mut self, scope: &mut Scope) {
-        self.review_known(scope);
-        self.lock_new_worktrees(scope);
-
-        // `git status` enters a nested repository once the index lists it as a submodule.
-        let mut has_new_index = false;
-        for (dir, index) in &mut self.known {
-            let current = version(&dir.join("index"));
-            has_new_index |= current != *index;
-            *index = current;
-        }
-        if has_new_index {
-            self.search(scope);
-        }
-    }
-
     pub(super) fn finish(&mut self, scope: &mut Scope) {
         self.search(scope);
         self.review_known(scope);
         self.configs.keep_harmless_changes(scope);
 
-        for dir in self.known.keys() {
+        for dir in &self.known {
             check_pending_rebase(dir, scope);
             self.warn_of_lost_worktrees(dir, scope);
 
@@ -225,7 +208,7 @@ impl Repositories {
 
     fn warn_of_lost_worktrees(&self, repository: &Path, scope: &mut Scope) {
         for dir in entries(&repository.join("worktrees")).map(|entry| entry.path()) {
-            if !self.known.contains_key(&dir)
+            if !self.known.contains(&dir)
                 && let Some(checkout) = git::linked_checkout(&dir)
                 && !checkout.exists()
                 && !scope.is_writable(&checkout)
@@ -240,9 +223,9 @@ impl Repositories {
     }
 
     /// A worktree that the user adds during the run has no stand-in in the sandbox, so a lock keeps it from being pruned.
-    fn lock_new_worktrees(&self, scope: &Scope) {
-        for (dir, checkout) in self.known.keys().flat_map(|dir| worktrees(dir)) {
-            if !self.known.contains_key(&dir) && !scope.is_writable(&checkout) {
+    pub(super) fn lock_new_worktrees(&self, scope: &Scope) {
+        for (dir, checkout) in self.known.iter().flat_map(|dir| worktrees(dir)) {
+            if !self.known.contains(&dir) && !scope.is_writable(&checkout) {
                 // This fails if the worktree is locked already.
                 let _ = Entry::at(&dir.join("locked"))
                     .and_then(|lock| lock.create(self.lock_reason.as_bytes()));
@@ -259,7 +242,7 @@ impl Repositories {
         let possible = roots.flat_map(|root| [root.clone(), root.join(".git")]);
 
         let mut dirs: BTreeSet<_> = possible.filter(|dir| git::is_git_directory(dir)).collect();
-        dirs.extend(self.known.keys().cloned());
+        dirs.extend(self.known.iter().cloned());
         for dir in dirs {
             self.review(&dir, scope);
         }
@@ -330,7 +313,7 @@ impl Repositories {
             tree.depth_of(dir)
                 .is_some_and(|depth| depth <= tree.surveyed_depth)
         };
-        let trusts_old_files = !self.known.contains_key(dir) && !self.trees.iter().any(is_surveyed);
+        let trusts_old_files = !self.known.contains(dir) && !self.trees.iter().any(is_surveyed);
         let started = scope.started;
         let is_new = |path: &Path| {
             version(path).is_some_and(|found| {

@@ -6,7 +6,7 @@
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::Guard;
 use crate::Warn;
+use crate::clone::warn_of_kept_clone;
 
 const STATE: &str = "guard.json";
 
@@ -36,6 +37,7 @@ impl Standby {
     /// `program` is the command's process, which must still be waiting to start.
     pub(crate) fn start(
         guard: &Guard,
+        clone: Option<&Path>,
         program: Pid,
         dir: &Path,
         entry: &[&str],
@@ -43,7 +45,7 @@ impl Standby {
     ) -> io::Result<Self> {
         let init = process_status(&program.as_raw_nonzero().to_string(), "PPid:")
             .ok_or(io::ErrorKind::NotFound)?;
-        match serde_json::to_vec(&(guard, &init)) {
+        match serde_json::to_vec(&(guard, clone, &init)) {
             Ok(state) => fs::write(dir.join(STATE), state)?,
             Err(error) => warn(&format!(
                 "the project will not be checked if the agent is killed: {error}"
@@ -83,9 +85,13 @@ impl Standby {
 /// # Errors
 /// If `dir` does not hold the state of a run.
 pub fn clean_up(dir: &Path, warn: Warn) -> io::Result<()> {
-    let (guard, init): (Guard, String) = serde_json::from_slice(&fs::read(dir.join(STATE))?)?;
+    let (guard, clone, init): (Guard, Option<PathBuf>, String) =
+        serde_json::from_slice(&fs::read(dir.join(STATE))?)?;
     wait_for_teardown(&init);
     guard.finish(warn);
+    if let Some(clone) = clone {
+        warn_of_kept_clone(&clone, "the agent was killed", warn);
+    }
     fs::remove_dir_all(dir)
 }
 
