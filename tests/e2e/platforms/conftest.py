@@ -1,4 +1,5 @@
 import pytest
+from kubernetes import Cluster
 from support import Shell
 
 
@@ -7,3 +8,15 @@ def shell(tmp_path):
     shell = Shell(tmp_path)
     yield shell
     shell.close()
+
+
+@pytest.fixture(scope="module")
+def kubernetes(tmp_path_factory):
+    """An empty Kubernetes cluster, for all tests of a file."""
+    shell = Shell(tmp_path_factory.mktemp("kubernetes"))
+    try:
+        cluster = Cluster(shell)
+        yield cluster
+        cluster.close()
+    finally:
+        shell.close()

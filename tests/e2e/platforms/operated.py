@@ -33,7 +33,7 @@ def fetch(port, path, body=None, method=None):
 class Issuer:
     """Rotates the refresh token with each use, and refuses a used one (RFC 9700, section 4.14.2)."""
 
-    def __init__(self, lifetime=3600):
+    def __init__(self, lifetime=3600, host="127.0.0.1", certificate=None):
         self.mints, self.reused, self.port = Counter(), [], next(PORTS)
         self.answers = threading.Event()
         self.answers.set()
@@ -52,11 +52,13 @@ class Issuer:
                     status, body = 400, {"error": "invalid_grant"}
                 issuer.answers.wait(60)
                 self.send_response(status)
+                content = json.dumps(body).encode()
                 self.send_header("content-type", "application/json")
+                self.send_header("content-length", str(len(content)))
                 self.end_headers()
-                self.wfile.write(json.dumps(body).encode())
+                self.wfile.write(content)
 
-        serve(("127.0.0.1", self.port), Handler)
+        serve((host, self.port), Handler, certificate)
 
 
 class Replicas:

@@ -15,9 +15,11 @@ ROOT = HERE.parents[2]
 EVERMINT = Path(os.environ["EVERMINT_BIN"])
 
 
-def blocks(page, language="sh"):
-    """The code blocks of a guide."""
+def blocks(page, language="sh", section=None):
+    """The code blocks of a guide, or of its section with this heading."""
     text = (ROOT / "docs/guides" / page).read_text()
+    if section:
+        text = text.split(f"\n## {section}\n")[1].split("\n## ")[0]
     found = re.findall(rf"^ *```{language}\n(.*?)^ *```$", text, re.DOTALL | re.MULTILINE)
     return [textwrap.dedent(block) for block in found]
 

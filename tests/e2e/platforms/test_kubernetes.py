@@ -5,8 +5,8 @@ import json
 from http.server import BaseHTTPRequestHandler
 
 import pytest
-from kubernetes import NODE, Cluster
-from support import Shell, blocks, serve, wait_for
+from api_server import NODE
+from support import blocks, serve, wait_for
 
 REPLICAS = [f"evermint-{n}" for n in range(3)]
 SECRETS, INSTALL, STATUS, CLIENT, POD, READ = blocks("kubernetes.md")[:6]
@@ -14,25 +14,21 @@ PROVIDER = "evermint provider create crm --type generic --credential CRM_TOKEN=t
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    shell = Shell(tmp_path_factory.mktemp("kubernetes"))
-    try:
-        cluster = Cluster(shell)
-        shell.run(SECRETS)
-        shell.run(INSTALL.replace("REGISTRY", "registry.example.com"))
-        cluster.issue("evermint")
-        cluster.run_pods("default", *REPLICAS)
-        cluster.wait_until_ready(*REPLICAS)
-        shell.run(STATUS)
-        shell.run(f"kubectl exec evermint-0 -- {PROVIDER}")
-        shell.run(CLIENT)
-        # kubectl is faster here than the controller that creates the namespace's service account.
-        created = "kubectl create namespace agents\n"
-        shell.run(POD.replace(created, f"{created}kubectl -n agents wait --for create serviceaccount/default\n"))
-        cluster.run_pods("agents", "agent")
-        yield cluster
-    finally:
-        shell.close()
+def cluster(kubernetes):
+    shell = kubernetes.shell
+    shell.run(SECRETS)
+    shell.run(INSTALL.replace("REGISTRY", "registry.example.com"))
+    kubernetes.issue("evermint")
+    kubernetes.wait_until_ready(*REPLICAS)
+    shell.run(STATUS)
+    shell.run(f"kubectl exec evermint-0 -- {PROVIDER}")
+    shell.run(CLIENT)
+
+    # kubectl is faster here than the controller that creates the namespace's service account.
+    created = "kubectl create namespace agents\n"
+    shell.run(POD.replace(created, f"{created}kubectl -n agents wait --for create serviceaccount/default\n"))
+    kubernetes.wait_until_ready("agent", namespace="agents")
+    return kubernetes
 
 
 def test_a_pod_reads_a_token_from_each_replica_with_the_defaults_of_the_chart(cluster):
@@ -76,7 +72,6 @@ def test_the_issuer_of_an_editor_gets_no_token_of_the_replica(cluster):
     shell.run("kubectl create configmap issuer --from-file issuer-ca.crt")
     shell.run("helm install second deploy/helm/evermint -f values.json")
     cluster.issue("second-evermint")
-    cluster.run_pods("default", "second-evermint-0")
     cluster.wait_until_ready("second-evermint-0")
     inside = "kubectl exec second-evermint-0 --"
     shell.run(f"{inside} {PROVIDER}")
@@ -85,12 +80,13 @@ def test_the_issuer_of_an_editor_gets_no_token_of_the_replica(cluster):
     parts = [{"alg": "RS256", "kid": "1"}, {"iss": url}, {}]
     token = ".".join(base64.urlsafe_b64encode(json.dumps(part).encode()).decode().rstrip("=") for part in parts)
     read = "--cacert /etc/evermint/tls/ca.crt https://second-evermint.default.svc:7443/v1/token/crm"
-    shell.run(f"{inside} curl -H 'Authorization: Bearer {token}' {read}")
+    # The Service has the pod as an endpoint a moment after the pod is ready.
+    wait_for("a response", lambda: shell.works(f"{inside} curl -H 'Authorization: Bearer {token}' {read}"))
     wait_for("the request for keys", lambda: "/openid/v1/jwks" in requests)
     assert [headers["Authorization"] for headers in requests.values()] == [None, None]
 
 
 def test_a_replica_does_not_offer_its_token_as_a_token_file(cluster):
-    options = "--issuers-token-file-dirs /etc/evermint --data-dir /var/other --admin-listen 127.0.0.1:1"
+    options = "--issuers-token-file-dirs /etc/evermint --data-dir /var/other --admin-listen 127.0.0.1:0"
     refused = cluster.shell.call(f"kubectl exec evermint-0 -- evermint serve {options}")
     assert "issuers.token_file_dirs contains issuers.kubernetes_account" in refused.stdout + refused.stderr
