@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use evermint_client::LoginRequired;
+use evermint_client::{LoginRequired, Unusable};
+use evermint_core::credential::Verdict;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -34,6 +35,8 @@ pub(crate) struct ErrorResponse {
     pub(crate) retry_after: Option<Duration>,
     /// The login without which the call fails.
     login: Option<Box<LoginRequired>>,
+    /// Whether the call fails until somebody authorizes the provider again.
+    needs_reauthorization: bool,
 }
 
 impl ErrorResponse {
@@ -48,6 +51,7 @@ impl ErrorResponse {
             message: message.into(),
             retry_after: None,
             login: None,
+            needs_reauthorization: false,
         }
     }
 
@@ -56,6 +60,18 @@ impl ErrorResponse {
         Self {
             retry_after: Some(RETRY),
             ..Self::new(StatusCode::SERVICE_UNAVAILABLE, reason, message)
+        }
+    }
+
+    /// A credential has no valid token. `why` decides the type of the error, and should be part of the message.
+    pub(crate) fn no_token(message: String, why: Option<&Unusable>) -> Self {
+        let verdict = match why {
+            Some(Unusable::Unavailable(unavailable)) => unavailable.verdict,
+            _ => None,
+        };
+        Self {
+            needs_reauthorization: verdict == Some(Verdict::NeedsReauthorization),
+            ..Self::temporary("no-token", message)
         }
     }
 
@@ -115,6 +131,8 @@ impl ErrorResponse {
     fn body(&self, dialect: Dialect) -> Value {
         let message = &self.message;
         let (anthropic_type, google_status) = match self.status.as_u16() {
+            // Claude Code shows only "Overloaded" for the usual type of 503, and hides the remedy.
+            _ if self.needs_reauthorization => ("authentication_error", "UNAUTHENTICATED"),
             400 | 415 => ("invalid_request_error", "INVALID_ARGUMENT"),
             401 => ("authentication_error", "UNAUTHENTICATED"),
             403 => ("permission_error", "PERMISSION_DENIED"),
@@ -206,6 +224,25 @@ mod tests {
                 "{at}"
             );
         }
+    }
+
+    #[test]
+    fn a_grant_that_needs_a_new_login_is_not_reported_as_overload() {
+        let why = Unusable::Unavailable(evermint_client::Unavailable {
+            verdict: Some(Verdict::NeedsReauthorization),
+            cause: String::new(),
+        });
+        let error = ErrorResponse::no_token(String::new(), Some(&why));
+
+        assert_eq!((error.status.as_u16(), error.reason), (503, "no-token"));
+        assert_eq!(
+            error.body(Dialect::Anthropic)["error"]["type"],
+            "authentication_error"
+        );
+        assert_eq!(
+            error.body(Dialect::Google)["error"]["status"],
+            "UNAUTHENTICATED"
+        );
     }
 
     #[test]

@@ -31,7 +31,11 @@ pub(super) fn connection_error(
         NoConnection::Unlisted => return host_not_allowed(state, endpoint),
         NoConnection::Local(_) | NoConnection::Own => (StatusCode::FORBIDDEN, "local-address"),
     };
-    ErrorResponse::new(status, reason, format!("{endpoint}: {error}"))
+    let hint = match error {
+        NoConnection::Unreachable(_) if !endpoint.is_loopback() => state.destinations.proxy_hint(),
+        _ => "",
+    };
+    ErrorResponse::new(status, reason, format!("{endpoint}: {error}{hint}"))
 }
 
 pub(super) fn host_not_allowed(state: &AgentState, endpoint: &ProxyTarget) -> ErrorResponse {

@@ -291,25 +291,31 @@ fn resolve_headers(
     Ok(any)
 }
 
-/// Adds what the program can do about an error: log in, or use another host.
-fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse {
+/// Adds what the program can do about an error: log in, repair the credential, or use another host.
+pub(super) fn refusal(snapshot: &Snapshot, error: ResolveError) -> ErrorResponse {
     let (ResolveError::Unresolved { key } | ResolveError::WrongEndpoint { key }) = &error else {
         return error.into();
     };
     let has_variable = |c: &Credential<'_>| c.variables().iter().any(|v| v.key == *key);
     let credential = snapshot.credentials().find(has_variable);
 
-    if let ResolveError::Unresolved { .. } = error {
-        let login = credential.and_then(Credential::login_required);
-        return login.map_or_else(|| error.into(), ErrorResponse::login_required);
-    }
+    let is_unresolved = matches!(error, ResolveError::Unresolved { .. });
+    let hint = match credential {
+        Some(credential) if is_unresolved => {
+            if let Some(login) = credential.login_required() {
+                return ErrorResponse::login_required(login);
+            }
+            credential.token().usable().err().map(|why| why.to_string())
+        }
+        Some(credential) => Some(hints::endpoints(credential)),
+        None if is_unresolved => None,
+        None => Some("its provider is not attached".to_owned()),
+    };
 
-    let hint = credential.map_or_else(
-        || "its provider is not attached".to_owned(),
-        hints::endpoints,
-    );
     let mut response = ErrorResponse::from(error);
-    response.message = format!("{}: {hint}", response.message);
+    if let Some(hint) = hint {
+        response.message = format!("{}: {hint}", response.message);
+    }
     response
 }
 

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use evermint_client::{Route, Snapshot};
-use http::{Response, StatusCode};
+use http::{HeaderName, HeaderValue, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -22,8 +22,11 @@ use crate::upstream::body::{Body, full};
 use crate::vendor::vertex;
 use crate::vendor::vertex::Location;
 
-/// Most repairs of one call.
-const REPAIRS_MAX: usize = 8;
+/// The response header that says how a call was changed after a refusal.
+const CHANGED: HeaderName = HeaderName::from_static("x-evermint-changed");
+
+/// Most repairs of one call. An upstream may refuse the betas of a call one at a time.
+const REPAIRS_MAX: usize = 24;
 /// Most other routes that are asked for a stored object.
 const OTHER_ROUTES_MAX: usize = 4;
 /// Largest answer that is read, in bytes.
@@ -197,6 +200,18 @@ impl<'a> Attempts<'a> {
             self.working.set(kind, &self.current);
         }
         Some(outcome)
+    }
+
+    /// Tells the program about each repair in the call that got this response.
+    pub(crate) fn with_changes_noted(&self, mut response: Response<Body>) -> Response<Body> {
+        for repair in &self.current.repairs {
+            if !matches!(repair, Repair::QuotaProject(_))
+                && let Ok(text) = HeaderValue::try_from(repair.to_string())
+            {
+                response.headers_mut().append(CHANGED, text);
+            }
+        }
+        response
     }
 
     fn repair(&self, message: &str) -> Option<Repair> {

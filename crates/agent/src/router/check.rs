@@ -98,7 +98,16 @@ pub async fn check_route(
     let tls = crate::upstream::trust::client_config(&authorities, None);
     let upstream = Connectors::new(CONNECT_TIMEOUT, Arc::new(proxies), tls).client();
     let deadline = Instant::now() + CHECK_TIMEOUT;
-    let calling = Box::pin(send(snapshot, route, &upstream, &call, &body, deadline));
+    let calling = Box::pin(async {
+        let (mut call, mut body) = (call, body);
+        loop {
+            let (answer, text) = send(snapshot, route, &upstream, &call, &body, deadline).await?;
+            match next_call(route, &call, &body, &text).filter(|_| answer.status >= 400) {
+                Some(next) => (call, body) = next,
+                None => return Ok::<_, ErrorResponse>(answer),
+            }
+        }
+    });
     let late = |_| CheckError::Failed(format!("no answer within {CHECK_TIMEOUT:?}"));
     let answer = timeout_at(deadline, calling).await.map_err(late)?;
     answer.map_err(|error| CheckError::Failed(printable(&error.message, route)))
@@ -108,6 +117,7 @@ pub async fn check_route(
 #[derive(Clone)]
 struct Host(String);
 
+/// Returns the result, and the whole body of the response.
 async fn send(
     snapshot: &Snapshot,
     route: Route<'_>,
@@ -115,7 +125,7 @@ async fn send(
     call: &RoutableCall,
     body: &Value,
     deadline: Instant,
-) -> Result<CheckAnswer, ErrorResponse> {
+) -> Result<(CheckAnswer, String), ErrorResponse> {
     let (mut head, ()) = Request::new(()).into_parts();
     head.method = Method::POST;
     let json = HeaderValue::from_static("application/json");
@@ -162,17 +172,18 @@ async fn send(
         }
     };
 
-    let (answer, text) = read(answer).await?;
+    let (answer, whole) = read(answer).await?;
     let text = match answer.status().is_success() {
-        true => model_text(&text),
-        false => error_message(&text),
+        true => model_text(&whole),
+        false => error_message(&whole),
     };
     let host = answer.extensions().get::<Host>();
-    Ok(CheckAnswer {
+    let result = CheckAnswer {
         host: host.map(|host| host.0.clone()).unwrap_or_default(),
         status: answer.status().as_u16(),
         text: printable(&text, route),
-    })
+    };
+    Ok((result, whole))
 }
 
 /// The call and its body; `None` if the route takes none of those that are known here.
@@ -194,10 +205,7 @@ fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Val
         RoutableCall::OpenAi("chat/completions"),
         json!({"messages": messages, limit: OUTPUT_TOKENS}),
     );
-    let responses = (
-        RoutableCall::OpenAi("responses"),
-        json!({"input": "Say OK.", "max_output_tokens": OUTPUT_TOKENS, "store": false}),
-    );
+    let responses = responses_call();
     let claude = (
         RoutableCall::Messages { streamed: None },
         json!({"messages": messages, "max_tokens": OUTPUT_TOKENS}),
@@ -218,10 +226,7 @@ fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Val
     } else if is_embedding(model) && is_vertex && !has(model, &["maas"]) {
         vec![(google("predict"), json!({"instances": [{"content": "OK"}]}))]
     } else if is_embedding(model) || given_path.ends_with("/embeddings") {
-        vec![
-            (RoutableCall::OpenAi("embeddings"), json!({"input": "OK"})),
-            embed,
-        ]
+        vec![embeddings_call(), embed]
     } else if has(model, &["gpt"]) && has(model, &["codex", "-pro"]) {
         vec![responses, chat]
     } else if has(model, &["claude"]) && serves(route, "anthropic_messages") {
@@ -231,6 +236,45 @@ fn smallest_call(route: Route<'_>, given_url: &str) -> Option<(RoutableCall, Val
     };
     let mut calls = calls.into_iter();
     calls.find(|(call, _)| route::takes(route, call))
+}
+
+fn responses_call() -> (RoutableCall, Value) {
+    let body = json!({"input": "Say OK.", "max_output_tokens": OUTPUT_TOKENS, "store": false});
+    (RoutableCall::OpenAi("responses"), body)
+}
+
+fn embeddings_call() -> (RoutableCall, Value) {
+    (RoutableCall::OpenAi("embeddings"), json!({"input": "OK"}))
+}
+
+/// The call to try if a refusal says that the model takes another one. The name of a deployment does not reveal its model.
+fn next_call(
+    route: Route<'_>,
+    call: &RoutableCall,
+    body: &Value,
+    refusal: &str,
+) -> Option<(RoutableCall, Value)> {
+    let refusal: Value = serde_json::from_str(refusal).ok()?;
+    let error = &refusal["error"];
+
+    if error["code"] == "unsupported_parameter" && error["param"] == "max_tokens" {
+        let mut members = body.as_object()?.clone();
+        let limit = members.remove("max_tokens")?;
+        members.insert("max_completion_tokens".to_owned(), limit);
+        return Some((call.clone(), members.into()));
+    }
+
+    // Azure has a code for this. OpenAI only names the right path in its message.
+    let names_responses = error["message"]
+        .as_str()
+        .is_some_and(|text| text.contains("v1/responses"));
+    let next = match call {
+        _ if error["code"] != "OperationNotSupported" && !names_responses => return None,
+        RoutableCall::OpenAi("chat/completions") => responses_call(),
+        RoutableCall::OpenAi("responses") if !names_responses => embeddings_call(),
+        _ => return None,
+    };
+    route::takes(route, &next.0).then_some(next)
 }
 
 /// What the model said, in an answer of one of the protocols.

@@ -38,7 +38,7 @@ fn authorize(route: Route<'_>, uri: Uri, headers: &mut HeaderMap) -> Result<Uri,
     token.usable().map_err(|why| {
         let (route, provider) = (route.name(), route.provider());
         let text = format!("provider {provider:?} of route {route:?} has no valid token: {why}");
-        ErrorResponse::temporary("no-token", text)
+        ErrorResponse::no_token(text, Some(&why))
     })?;
     let value = token.value().and_then(|secret| secret.expose_str());
     let value = value.ok_or_else(|| unusable(route, "its credential has no single text value"))?;

@@ -27,8 +27,13 @@ pub(super) fn add_credential_headers(
                 route.name()
             )
         };
-        let secret = value(route, header)
-            .map_err(|problem| ErrorResponse::temporary("no-token", describe(&problem)))?;
+        let secret = value(route, header).map_err(|problem| {
+            let credential = route
+                .credentials()
+                .find(|c| c.key() == header.credential_key);
+            let why = credential.and_then(|credential| credential.token().usable().err());
+            ErrorResponse::no_token(describe(&problem), why.as_ref())
+        })?;
 
         let text = Secret::new([header.prefix.as_bytes(), secret.expose()].concat());
         let (Ok(name), Ok(mut value)) = (

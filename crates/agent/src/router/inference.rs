@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use evermint_client::{Route, Snapshot};
+use evermint_client::Snapshot;
 use evermint_environment::protocols::serves;
 use evermint_metrics::Counted;
 use http::header::ACCEPT_ENCODING;
@@ -38,7 +38,7 @@ pub(crate) async fn serve(
     let mut record = CallRecord::begin(state.recorder.as_ref(), &head.method);
 
     let (prefixed, path) = route::prefix(head.uri.path());
-    let path = AzureCall::of(path).map_or(path, |call| call.path);
+    let path = AzureCall::parse(path, head.uri.query()).map_or(path, |call| call.path);
     // A program can name the route in a header or in the path. The header takes precedence.
     let route_name = head
         .headers
@@ -150,11 +150,10 @@ async fn forward(
     // The model is not known until the body has been read, so the call may still take any route.
     let (timeout, may_repeat) = {
         let snapshot = state.client.snapshot();
-        let route = route::choose(&snapshot, route_name, call, None);
         let has_fallback = snapshot.routes().any(|r| r.fallback_base_url().is_some());
         let is_other = matches!(call, RoutableCall::Other { .. });
         (
-            route.ok().and_then(Route::timeout),
+            route::longest_timeout(&snapshot, route_name, call),
             has_fallback && !is_other,
         )
     };
@@ -185,7 +184,7 @@ async fn forward(
 
         let outcome = send(state, exchange, &call, attempt, encoding, &mut content).await;
         if let Some(outcome) = attempts.judge(outcome, content.is_left()).await {
-            return outcome;
+            return outcome.map(|response| attempts.with_changes_noted(response));
         }
     }
 }
@@ -216,7 +215,8 @@ async fn send(
 
     loop {
         let snapshot = state.client.snapshot();
-        let route = route::choose(&snapshot, Some(&attempt.route), call.call, None)?;
+        // Each request takes its URL and its token from the newest bundle.
+        let route = route::by_name(&snapshot, &attempt.route, call.call)?;
         let mut request = call.request(route, attempt, content)?;
         if encoding == ResponseEncoding::Uncompressed {
             request.headers_mut().remove(ACCEPT_ENCODING);

@@ -13,7 +13,11 @@ const REFUSALS: [&str; 2] = [": Extra inputs are not permitted", " is not allowe
 /// Longest path of a refused member, in segments.
 const PATH_MAX: usize = 12;
 
-/// Members that only tune a call. Without a beta, any other unknown member is a mistake that the caller has to see.
+/// Claude Code sends this beta. It takes a route for Anthropic's own API, and so adds members that it would leave out for
+/// Vertex AI.
+const CLAUDE_CODE_BETA: &str = "claude-code-";
+
+/// Members that only tune a call. If another one is refused, the caller has to see that, unless it is Claude Code.
 const TUNING: [&str; 7] = [
     "cache_control",
     "context_management",
@@ -24,7 +28,8 @@ const TUNING: [&str; 7] = [
     "speed",
 ];
 /// Members without which a call means something else.
-const ESSENTIAL: [&str; 8] = [
+const ESSENTIAL: [&str; 9] = [
+    "compaction",
     "container",
     "format",
     "inference_geo",
@@ -54,8 +59,11 @@ impl Repair {
     /// For a request that Anthropic accepts and Vertex AI refuses. `betas` are those of the caller.
     pub(crate) fn for_vertex(message: &str, betas: &[String]) -> Option<Self> {
         if message.contains("anthropic-beta") {
-            let named = betas.iter().filter(|beta| message.contains(beta.as_str()));
-            let named: Vec<String> = named.cloned().collect();
+            let words = message.split(|c: char| !c.is_ascii_alphanumeric() && !"-_".contains(c));
+            let named = words.filter(|word| {
+                betas.iter().any(|beta| beta == word) || *word == vertex::RENAMED_BETA.1
+            });
+            let named = Vec::from_iter(named.map(str::to_owned));
             return (!named.is_empty()).then_some(Self::WithoutBetas(named));
         }
         let (path, _) = REFUSALS.iter().find_map(|text| message.split_once(text))?;
@@ -63,7 +71,8 @@ impl Repair {
         let is_word = |part: &&str| part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_');
         let parts: Vec<&str> = path.split('.').collect();
         let name = parts.last()?;
-        let may_go = TUNING.contains(name) || (!betas.is_empty() && !ESSENTIAL.contains(name));
+        let is_claude_code = betas.iter().any(|beta| beta.starts_with(CLAUDE_CODE_BETA));
+        let may_go = TUNING.contains(name) || (is_claude_code && !ESSENTIAL.contains(name));
         if !may_go || parts.len() > PATH_MAX || !parts.iter().all(is_word) {
             return None;
         }
@@ -93,11 +102,7 @@ impl Repair {
 
     pub(crate) fn apply_to_headers(&self, headers: &mut HeaderMap) {
         match self {
-            Self::WithoutBetas(refused) => {
-                let mut betas = vertex::betas(headers);
-                betas.retain(|beta| !refused.contains(beta));
-                vertex::set_betas(headers, &betas);
-            }
+            Self::WithoutBetas(refused) => vertex::replace_refused_betas(headers, refused),
             Self::QuotaProject(project) => {
                 if let Ok(project) = HeaderValue::try_from(project) {
                     headers.entry(QUOTA_PROJECT).or_insert(project);
@@ -139,12 +144,15 @@ mod tests {
 
     #[test]
     fn a_refused_member_is_removed_unless_the_caller_has_to_know() {
-        let beta = ["new-2027-01-01".to_owned()];
+        let beta = ["claude-code-20250219".to_owned()];
+        let other_beta = ["new-2027-01-01".to_owned()];
         for (member, betas, expected) in [
             ("context_management", &[][..], Some("context_management")),
             ("output_config.effort", &[], Some("output_config.effort")),
             ("temprature", &[], None),
             ("tools.12.custom.new", &beta, Some("tools.*.custom.new")),
+            ("new_feature", &other_beta, None),
+            ("compaction", &beta, None),
             ("inference_geo", &beta, None),
             ("mcp_servers", &beta, None),
             ("the value of x", &beta, None),
@@ -153,6 +161,18 @@ mod tests {
             let expected = expected.map(|path| Repair::Without(path.to_owned()));
             assert_eq!(Repair::for_vertex(&message, betas), expected, "{member}");
         }
+    }
+
+    #[test]
+    fn only_the_betas_that_a_refusal_names_are_removed() {
+        let betas = ["compact", "compact-2026-09-04", "effort-2025-11-24"].map(str::to_owned);
+        let message = "Unexpected value(s) `compact-2026-09-04` for the `anthropic-beta` header.";
+        let mut headers = HeaderMap::from_iter([(vertex::BETA, betas.join(",").parse().unwrap())]);
+
+        Repair::for_vertex(message, &betas)
+            .unwrap()
+            .apply_to_headers(&mut headers);
+        assert_eq!(headers[vertex::BETA], "compact,effort-2025-11-24");
     }
 
     #[test]

@@ -6,7 +6,7 @@ use crate::model_api::call::{RoutableCall, is_version, segment};
 use crate::model_api::json_object::JsonObject;
 use crate::model_api::model_name::published;
 use crate::vendor::vertex::Location;
-use crate::vendor::{azure, vertex, watsonx};
+use crate::vendor::{vertex, watsonx};
 
 /// The upstream of a route.
 #[derive(Clone, Copy, Debug)]
@@ -45,22 +45,12 @@ impl RouteTarget<'_> {
         }
         let url = match Location::of_openapi(base) {
             Some(location) => location.url(call, self.model),
-            None => {
-                let path = self.path(call, streamed);
-                format!(
-                    "{}{path}",
-                    if self.is_exact {
-                        azure::base_url(base, path.trim_start_matches('/'))
-                    } else {
-                        base
-                    }
-                )
-            }
+            None => format!("{base}{}", self.path(call, streamed)),
         };
         // Anthropic's SDK marks calls with betas in the query, except on Vertex AI.
         let is_sent = |parameter: &&str| !(vertex::is_claude(base) && *parameter == "beta=true");
         let given = query.into_iter().flat_map(|query| query.split('&'));
-        let version = watsonx::is_chat(base).then_some(watsonx::VERSION);
+        let version = watsonx::missing_version(base, query);
         let parameters: Vec<&str> = given.filter(is_sent).chain(version).collect();
         let join = if parameters.is_empty() { "" } else { "?" };
         format!("{url}{join}{}", parameters.join("&"))

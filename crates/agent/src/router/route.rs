@@ -6,6 +6,7 @@
 //!    serves all. Routes whose model is plainly of another kind come last.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use evermint_client::{Auth, Route, Snapshot};
 use evermint_environment::protocols::{declares, further, serves};
@@ -64,12 +65,7 @@ pub(crate) fn choose<'a>(
     }
 
     if let Some(name) = named {
-        let text = match snapshot.route(name) {
-            Some(route) if takes(route, call) => return Ok(route),
-            Some(route) => unserved(call, [route]),
-            None => format!("this sandbox has no route {name:?}; {REMEDY}"),
-        };
-        return Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no-route", text));
+        return by_name(snapshot, name, call);
     }
 
     // If any route serves the requested model, only such routes are candidates.
@@ -98,6 +94,32 @@ pub(crate) fn choose<'a>(
     })
 }
 
+/// The route with this name, if it takes the call.
+pub(crate) fn by_name<'a>(
+    snapshot: &'a Snapshot,
+    name: &str,
+    call: &RoutableCall,
+) -> Result<Route<'a>, ErrorResponse> {
+    let text = match snapshot.route(name) {
+        Some(route) if takes(route, call) => return Ok(route),
+        Some(route) => unserved(call, [route]),
+        None => format!("this sandbox has no route {name:?}; {REMEDY}"),
+    };
+    Err(ErrorResponse::new(StatusCode::NOT_FOUND, "no-route", text))
+}
+
+/// The time for reading the body of a call, whose route is not known before that. `None` if a possible route has no timeout.
+pub(crate) fn longest_timeout(
+    snapshot: &Snapshot,
+    named: Option<&str>,
+    call: &RoutableCall,
+) -> Option<Duration> {
+    let is_possible =
+        |route: &Route<'_>| named.is_none_or(|name| route.name() == name) && takes(*route, call);
+    let timeouts = snapshot.routes().filter(is_possible).map(Route::timeout);
+    timeouts.reduce(|longest, next| Some(longest?.max(next?)))?
+}
+
 /// One route of each other provider that takes the call.
 pub(crate) fn other_providers<'a>(
     snapshot: &'a Snapshot,
@@ -121,7 +143,7 @@ pub(crate) fn base_urls<'a>(
 ) -> (Cow<'a, str>, Option<&'a str>) {
     let is_chat = *call == RoutableCall::OpenAi("chat/completions");
     match watsonx::chat_base_url(route).filter(|_| is_chat) {
-        Some(chat) => (chat.into(), Some(route.base_url())),
+        Some(chat) => (chat.into(), watsonx::gateway_url(route)),
         None => (route.base_url().into(), route.fallback_base_url()),
     }
 }

@@ -18,7 +18,8 @@ use crate::upstream::body::{Body, BodyError, OutgoingBody, Recording, full};
 use crate::upstream::plain_http::AllowedNetworks;
 use crate::upstream::request_body::RequestBody;
 use crate::upstream::{UpstreamLimits, body, strip};
-use crate::vendor::azure::AzureCall;
+use crate::vendor::azure::{AzureCall, AzureTarget, VERSION_PARAMETER};
+use crate::vendor::vertex::Location;
 use crate::vendor::{vertex, watsonx};
 
 /// Anthropic rejects calls without a version; SDKs always send one.
@@ -137,6 +138,12 @@ impl<'a> RoutedCall<'a> {
             RoutableCall::Generate { .. } | RoutableCall::Messages { streamed: Some(_) } => {
                 model_in_path(head.uri.path())
             }
+            RoutableCall::Other {
+                dialect: Dialect::Google,
+                ..
+            } if in_body.is_some() => {
+                in_body.map(|model| vertex::without_location(&model).to_owned())
+            }
             RoutableCall::Other { .. } => in_body.or_else(|| {
                 let mut parameters = head.uri.query()?.split('&');
                 parameters
@@ -171,13 +178,18 @@ impl<'a> RoutedCall<'a> {
         content: &mut CallBody,
     ) -> Result<Request<Body>, ErrorResponse> {
         let (first, fallback) = route::base_urls(route, self.call);
+        let base_url = fallback.filter(|_| attempt.is_fallback).unwrap_or(&first);
+        let has_own_path = route.model_in_path() || route.request_path_override().is_some();
+        let azure = AzureTarget::select(route, base_url, self.call, azure_call(self.head).as_ref())
+            .filter(|_| !has_own_path);
         let target = RouteTarget {
-            base_url: fallback.filter(|_| attempt.is_fallback).unwrap_or(&first),
-            is_exact: route.base_url_is_exact(),
+            base_url: azure.as_ref().map_or(base_url, |azure| &azure.base_url),
+            is_exact: azure.is_some() || route.base_url_is_exact(),
             model: route.model(),
             model_in_path: route.model_in_path(),
             path_override: route.request_path_override(),
         };
+
         let mut headers = self.head.headers.clone();
         strip::hop_by_hop(&mut headers);
         strip::origin(&mut headers);
@@ -189,6 +201,7 @@ impl<'a> RoutedCall<'a> {
             let (name, version) = ANTHROPIC_VERSION;
             headers.entry(name).or_insert(version);
         }
+
         let own_model = self.model_of_other_call(&target);
         let (streamed, body) = match content {
             CallBody::JsonObject { members, streamed } => {
@@ -199,10 +212,13 @@ impl<'a> RoutedCall<'a> {
                     members.set("model", model);
                 }
                 if self.call.is_messages() && vertex::is_claude(target.base_url) {
-                    vertex::fit_claude(&mut headers, &mut members);
+                    vertex::fit_claude(&mut members);
+                }
+                if let Some(location) = Location::of_openapi(target.base_url) {
+                    location.fit_cache(self.call, &mut members);
                 }
                 if watsonx::is_chat(target.base_url) {
-                    watsonx::fit_chat(route, &mut members);
+                    watsonx::fit_chat(route, target.base_url, &mut members);
                 }
                 for repair in &attempt.repairs {
                     repair.apply_to_body(&mut members);
@@ -221,7 +237,10 @@ impl<'a> RoutedCall<'a> {
             repair.apply_to_headers(&mut headers);
         }
 
-        let query = gateway::with_fixed_query(route, self.query(route, own_model));
+        let mut query = gateway::with_fixed_query(route, self.query(route, own_model));
+        if let Some(azure) = &azure {
+            query = azure.query(query);
+        }
         let uri = target
             .uri(self.call, streamed, query.as_deref())
             .map_err(|problem| unusable(route, &problem))?;
@@ -256,7 +275,7 @@ impl<'a> RoutedCall<'a> {
         let mut query = strip::query(self.head.uri.query(), own_parameter)?;
         if azure_call(self.head).is_some() {
             // Azure's plain API refuses a dated version, and a route to a deployment has its own.
-            query = strip::query(Some(&query), Some("api-version"))?;
+            query = strip::query(Some(&query), Some(VERSION_PARAMETER))?;
         }
 
         let Some(model) = model.map(|model| format!("model={}", segment(&model))) else {
@@ -275,7 +294,7 @@ impl<'a> RoutedCall<'a> {
 }
 
 fn azure_call(head: &Parts) -> Option<AzureCall<'_>> {
-    AzureCall::of(route::prefix(head.uri.path()).1)
+    AzureCall::parse(route::prefix(head.uri.path()).1, head.uri.query())
 }
 
 /// Adds the route's headers. A header of the caller takes precedence if the route forwards it.

@@ -16,11 +16,12 @@ use serde_json::{Value, json};
 
 pub(crate) const GLOBAL: &str = "aiplatform.googleapis.com";
 pub(crate) const CENTRAL: &str = "us-central1-aiplatform.googleapis.com";
-const HOSTS: [&str; 9] = [
+const HOSTS: [&str; 10] = [
     GLOBAL,
     CENTRAL,
     "us-east5-aiplatform.googleapis.com",
     "one.openai.azure.com",
+    "one.services.ai.azure.com",
     "two.openai.azure.com",
     "one.cognitiveservices.azure.com",
     "us-south.ml.cloud.ibm.com",
@@ -37,9 +38,12 @@ const CLAUDE: [(&str, u64); 3] = [
     ("claude-haiku-5-5", 128_000),
     ("claude-haiku-4-5@20251001", 64_000),
 ];
+/// Enables the member `compaction`, which Anthropic documents for Vertex AI too.
+pub(crate) const COMPACTION_BETA: &str = "compact-2026-09-04";
 /// Some of the betas that Vertex AI takes. [litellm]
-const BETAS: [&str; 4] = [
+const BETAS: [&str; 5] = [
     "claude-code-20250219",
+    COMPACTION_BETA,
     "context-management-2025-06-27",
     "interleaved-thinking-2025-05-14",
     "tool-search-tool-2025-10-19",
@@ -210,6 +214,9 @@ fn answer(call: &Call, issuer: &Handle, needs_quota_project: bool) -> Answer {
     if call.host.ends_with("ibm.com") {
         return watsonx(call);
     }
+    if ["one.openai.azure.com", "one.services.ai.azure.com"].contains(&call.host.as_str()) {
+        return azure(call).unwrap_or_else(|| not_found(call));
+    }
     // `lib/azure.py` of OpenAI's Python SDK puts `/openai` after the endpoint.
     let base = match call.host.as_str() {
         "api.openai.com" => "/v1/",
@@ -221,6 +228,31 @@ fn answer(call: &Call, issuer: &Handle, needs_quota_project: bool) -> Answer {
         Some(rest) => openai(call, rest, call.body["model"].as_str().unwrap_or("")),
         None => not_found(call),
     }
+}
+
+/// Both forms of Azure's API, as `lib/azure.py` of OpenAI's SDK builds them. Responses needs a version from 2025-03 on
+/// (github.com/Aider-AI/aider/issues/4029), and transcriptions need a deployment (github.com/vercel/ai/pull/7985).
+fn azure(call: &Call) -> Option<Answer> {
+    let model = call.body["model"].as_str().unwrap_or("");
+    let (model, rest) = match call.path.split_once("?api-version=") {
+        None if call.path == "/anthropic/v1/messages" => {
+            return Some((200, json!({"model": model})));
+        }
+        None => (model, call.path.strip_prefix("/openai/v1/")?),
+        Some(("/openai/responses", version)) if version >= "2025-03" => (model, "responses"),
+        Some((path, _)) => {
+            let (deployment, rest) = path.strip_prefix("/openai/deployments/")?.split_once('/')?;
+            if rest == "audio/transcriptions" {
+                return Some((200, json!({"model": deployment})));
+            }
+            (deployment, rest)
+        }
+    };
+
+    if model == "responses-only" && rest != "responses" {
+        return Some((400, json!({"error": {"code": "OperationNotSupported"}})));
+    }
+    Some(openai(call, rest, model))
 }
 
 fn openai(call: &Call, rest: &str, model: &str) -> Answer {
@@ -243,6 +275,12 @@ fn watsonx(call: &Call) -> Answer {
     match path {
         "/ml/gateway/v1/chat/completions" if call.body["model"] == "registered" => {
             openai(call, "chat/completions", "registered")
+        }
+        // `deployments/…/chat` of IBM's SDK sends neither a model nor a project.
+        "/ml/v1/deployments/mine/text/chat" | "/ml/v1/deployments/mine/text/chat_stream"
+            if query.matches("version=20").count() == 1 && model.is_empty() =>
+        {
+            openai(call, "chat/completions", "deployed")
         }
         "/ml/v1/text/chat" | "/ml/v1/text/chat_stream" if model.starts_with("ibm/") => {
             match query.starts_with("version=20") && call.body["project_id"].is_string() {
@@ -284,6 +322,11 @@ fn vertex(call: &Call) -> Option<Answer> {
         return Some(openai(call, rest, Some(model).filter(is_here)?));
     }
     // [genai]
+    if rest == "cachedContents" {
+        let prefix = format!("projects/evermint-test/locations/{region}/publishers/google/models/");
+        let model = call.body["model"].as_str()?.strip_prefix(&prefix)?;
+        return Some((200, json!({"model": model})));
+    }
     let rest = rest.strip_prefix("publishers/google/models/")?;
     let (model, action) = rest.split_once(':').filter(|(model, _)| is_here(model))?;
     let actions: &[&str] = match model.contains("embedding") {
@@ -320,7 +363,10 @@ fn claude(call: &Call, model: &str, action: &str) -> Option<Answer> {
         ));
     }
     let mut members = body.as_object()?.keys().map(String::as_str);
-    let unknown = members.find(|name| !MEMBERS.split(' ').any(|known| known == *name));
+    let compacts = call.header("anthropic-beta").contains(COMPACTION_BETA);
+    let unknown = members.find(|name| {
+        !(compacts && *name == "compaction") && !MEMBERS.split(' ').any(|known| known == *name)
+    });
     // `scope` is removed for Vertex AI by [litellm].
     let scope = body.pointer("/system/0/cache_control/scope");
     if let Some(name) = unknown.or(scope.map(|_| "system.0.cache_control.ephemeral.scope")) {

@@ -10,7 +10,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::docs::{blocks, shell};
-use crate::model_apis::{CENTRAL, GLOBAL, KEY, ModelApis};
+use crate::model_apis::{CENTRAL, COMPACTION_BETA, GLOBAL, KEY, ModelApis};
 use crate::site::{BOUND, Ran, Site, ran};
 
 const README: &str = include_str!("../../../../README.md");
@@ -116,7 +116,7 @@ impl Operator {
 struct Program(Agent);
 
 impl Program {
-    async fn send(&self, path: &str, body: Option<Value>, betas: &str) -> (u16, Value) {
+    async fn request(&self, path: &str, body: Option<Value>, betas: &str) -> reqwest::Response {
         let method = body.as_ref().map_or(Method::GET, |_| Method::POST);
         let client = reqwest::Client::builder().no_proxy().build().unwrap();
         let mut request = client.request(method, format!("http://{}{path}", self.0.address()));
@@ -127,7 +127,11 @@ impl Program {
         if !betas.is_empty() {
             request = request.header("anthropic-beta", betas);
         }
-        let answer = request.timeout(BOUND).send().await.unwrap();
+        request.timeout(BOUND).send().await.unwrap()
+    }
+
+    async fn send(&self, path: &str, body: Option<Value>, betas: &str) -> (u16, Value) {
+        let answer = self.request(path, body, betas).await;
         let status = answer.status().as_u16();
         let text = answer.text().await.unwrap();
         (status, serde_json::from_str(&text).unwrap())
@@ -313,6 +317,131 @@ async fn a_request_of_claude_code_is_fitted_to_vertex_and_to_the_model_of_the_ro
     ] {
         let (status, calls) = send(&body, betas).await;
         assert_eq!((status, calls.len()), (400, 1), "{body}");
+    }
+    operator.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_feature_of_a_beta_reaches_vertex_or_fails_visibly() {
+    let operator = Operator::start().await;
+    let program = operator
+        .agent("w", &[(VERTEX, &["claude-sonnet-5-5"])])
+        .await;
+
+    let compaction = json!({"max_tokens": 9, "compaction": {"type": "summarize"}});
+    assert_eq!(
+        program
+            .send(MESSAGES, Some(compaction), COMPACTION_BETA)
+            .await
+            .0,
+        200
+    );
+    let calls = operator.apis.calls();
+    assert_eq!(calls.len(), 1);
+    assert_eq!(calls[0].header("anthropic-beta"), COMPACTION_BETA);
+    assert_eq!(calls[0].body["compaction"]["type"], "summarize");
+
+    // Without its member, the call would get an ordinary response.
+    let unknown = json!({"max_tokens": 9, "new_feature": true});
+    let (status, body) = program
+        .send(MESSAGES, Some(unknown), "new-2020-01-01")
+        .await;
+    assert_eq!(status, 400);
+    assert!(body.to_string().contains("new_feature"), "{body}");
+
+    let response = program
+        .request(MESSAGES, Some(json!({"max_tokens": 9})), "new-2020-01-01")
+        .await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(
+        response.headers()["x-evermint-changed"],
+        "without the betas new-2020-01-01"
+    );
+    operator.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_context_cache_names_its_model_in_the_project_of_the_route() {
+    let operator = Operator::start().await;
+    let program = operator
+        .agent("w", &[(VERTEX, &["gemini-2.5-flash", "gemini-2.5-pro"])])
+        .await;
+
+    for prefix in [
+        "",
+        "models/",
+        "publishers/google/models/",
+        "projects/None/locations/None/publishers/google/models/",
+    ] {
+        let model = format!("{prefix}gemini-2.5-pro");
+        assert_eq!(
+            program.answerer("/v1beta1/cachedContents", &model).await,
+            "gemini-2.5-pro"
+        );
+    }
+    operator.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_url_from_the_azure_portal_serves_every_api_of_its_resource() {
+    let operator = Operator::start().await;
+    let models = ["gpt", "my-embeddings", "claude-sonnet-5-5"];
+    let paths = [
+        "",
+        "/openai/v1/responses",
+        "/openai/responses?api-version=2025-04-01-preview",
+        "/openai/deployments/gpt/chat/completions?api-version=2025-01-01-preview",
+    ];
+
+    for (n, path) in paths.iter().enumerate() {
+        let provider = format!("{AZURE} --config 'endpoint=https://one.openai.azure.com{path}'");
+        let program = operator
+            .agent(&format!("w{n}"), &[(&provider, &models)])
+            .await;
+        for (call, model) in [
+            (CHAT, "gpt"),
+            ("/v1/responses", "gpt"),
+            ("/v1/embeddings", "my-embeddings"),
+            (MESSAGES, "claude-sonnet-5-5"),
+            (
+                "/openai/deployments/gpt/chat/completions?api-version=2024-10-21",
+                "gpt",
+            ),
+            (
+                "/openai/deployments/whisper/audio/transcriptions?api-version=2024-10-21",
+                "whisper",
+            ),
+        ] {
+            assert_eq!(program.answerer(call, model).await, model, "{path}: {call}");
+            assert_eq!(operator.apis.calls().len(), 1, "{path}: {call}");
+        }
+    }
+
+    let checked =
+        operator.run("evermint inference set --workspace w0 --provider p0 --model responses-only");
+    assert!(checked.out.contains("answered 200"), "{checked:#?}");
+    operator.site.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_route_reaches_a_watsonx_deployment_by_each_form_of_its_url() {
+    let operator = Operator::start().await;
+    operator.run(&format!(
+        "evermint provider create ibm {WATSONX} --config project_id={PROJECT}"
+    ));
+
+    for path in [
+        "deployments/mine",
+        "deployments/mine/text/chat?version=2021-05-01",
+        "deployments/mine/text/chat_stream?version=2021-05-01",
+        "text/chat?version=2023-05-29",
+    ] {
+        let url = format!("https://us-south.ml.cloud.ibm.com/ml/v1/{path}");
+        let checked = operator.run(&format!(
+            "evermint inference set --provider ibm --model ibm/granite --url '{url}'"
+        ));
+        assert!(checked.out.contains("answered 200"), "{url}: {checked:#?}");
+        assert_eq!(operator.apis.calls().len(), 1, "{url}");
     }
     operator.site.stop().await;
 }

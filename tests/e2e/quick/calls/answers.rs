@@ -73,7 +73,11 @@ async fn without_a_token_the_answer_is_503_and_says_why_and_when_to_ask_again() 
         }
         let (_, _, anthropic) = ask(&running, "/v1/messages").await;
         assert_eq!(anthropic["type"], "error");
-        assert_eq!(anthropic["error"]["type"], "overloaded_error");
+        let expected = match says {
+            "the grant is gone" => "authentication_error",
+            _ => "overloaded_error",
+        };
+        assert_eq!(anthropic["error"]["type"], expected);
     }
     assert!(api.seen().is_empty());
 }

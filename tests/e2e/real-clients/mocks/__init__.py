@@ -3,11 +3,16 @@
 from starlette.applications import Starlette
 from starlette.routing import Host, Router
 
-from . import gateway, issuers, models, narrowing, services
+from . import gateway, issuers, models, narrowing, people, services
+from .recorder import recording
 
 HOSTS = {**gateway.HOSTS, **issuers.HOSTS, **models.HOSTS, **narrowing.HOSTS, **services.HOSTS}
+# While a person is at the keyboard, the issuers respond to that person's tools instead of to service accounts.
+HOSTS |= {
+    host: [*routes, *HOSTS.get(host, [])] for host, routes in people.HOSTS.items()
+}
 
 
 def application():
     routes = [Host(host, Router(routes)) for host, routes in HOSTS.items()]
-    return Starlette(routes=routes, lifespan=lambda _: services.mcp_server.session_manager.run())
+    return recording(Starlette(routes=routes, lifespan=lambda _: services.mcp_server.session_manager.run()))

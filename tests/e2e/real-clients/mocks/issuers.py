@@ -24,6 +24,23 @@ def oauth(api, **more):
     )
 
 
+class Google:
+    """Google's token endpoint. While a key is disabled, it responds as in spring-cloud-gcp issue 2634."""
+
+    def __init__(self):
+        self.refuses_until = 0
+        self.refusals = 0
+
+    def respond(self, request):
+        if time.monotonic() >= self.refuses_until:
+            return oauth("google")(request)
+        self.refusals += 1
+        return JSONResponse({"error": "invalid_grant", "error_description": "Invalid JWT Signature."}, 400)
+
+
+google = Google()
+
+
 def ibm(_):
     """IBM Cloud IAM issues JWTs: cloud.ibm.com/apidocs/iam-identity-token-api."""
     end = int(time.time()) + LIFETIME
@@ -55,7 +72,7 @@ def post(path, endpoint):
 
 
 HOSTS = {
-    "oauth2.googleapis.com": [post("/token", oauth("google"))],
+    "oauth2.googleapis.com": [post("/token", google.respond)],
     "login.microsoftonline.com": [post("/{tenant}/oauth2/v2.0/token", oauth("azure"))],
     "iam.cloud.ibm.com": [post("/identity/token", ibm)],
     "sts.us-east-1.amazonaws.com": [post("/", sts)],

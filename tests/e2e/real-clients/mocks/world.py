@@ -23,6 +23,7 @@ class World:
         self.repositories = None  # the directory of the git server
         self.command = "cat receipt"  # what the model asks a shell tool to run
         self.fault = None
+        self.recorded = None  # if it is a list, the model APIs only append their requests to it
 
     def issue(self, api, token=None):
         token = token or f"{api}-{secrets.token_hex(16)}"

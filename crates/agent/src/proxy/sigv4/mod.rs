@@ -203,7 +203,10 @@ impl Signature {
             };
             match owner.token().output(&key).and_then(|v| v.expose_str()) {
                 Some(text) => Ok(Some(text)),
-                None => Err(ResolveError::Unresolved { key }),
+                None => Err(super::placeholder::refusal(
+                    snapshot,
+                    ResolveError::Unresolved { key },
+                )),
             }
         };
         let key_id = value("ACCESS_KEY_ID")?.ok_or_else(no_keys)?;
