@@ -16,8 +16,17 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
         .into_iter()
         .find(|text| !text.is_empty());
     let status = (call.status > 0).then(|| Cell::new(call.status.to_string(), tone));
-    let tokens =
-        (call.usage.as_ref()).map(|u| format!("{} in, {} out", u.input_tokens, u.output_tokens));
+    let tokens = match (&call.usage, call.usage_incomplete) {
+        (Some(usage), is_partial) => {
+            let prefix = if is_partial { "at least " } else { "" };
+            Some(format!(
+                "{prefix}{} in, {} out",
+                usage.input_tokens, usage.output_tokens
+            ))
+        }
+        (None, true) => Some("unknown".to_owned()),
+        (None, false) => None,
+    };
     vec![
         ("TIME", page.when(call.time_ms).into()),
         (
@@ -36,6 +45,12 @@ pub fn row(call: &v1::Call, page: &Page) -> Row {
         ("STATUS", status.into()),
         ("TOKENS", tokens.into()),
         ("RULE", why.map(String::as_str).into()),
+        (
+            "MODEL",
+            Some(call.model.as_str())
+                .filter(|model| !model.is_empty())
+                .into(),
+        ),
     ]
 }
 
@@ -56,6 +71,7 @@ pub fn totals_row(totals: &v1::CallTotals, _: &Page) -> Row {
         ("OUTPUT TOKENS", tokens(|usage| usage.output_tokens)),
         ("CACHE READ", tokens(|usage| usage.cache_read_tokens)),
         ("CACHE WRITE", tokens(|usage| usage.cache_write_tokens)),
+        ("USAGE INCOMPLETE", totals.usage_incomplete.into()),
     ]
 }
 

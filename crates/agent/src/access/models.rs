@@ -58,7 +58,7 @@ pub(crate) fn is_model_call(path: &str) -> bool {
 }
 
 /// The model of a call whose path decides it.
-fn in_path(path: &str) -> Option<String> {
+pub(crate) fn in_path(path: &str) -> Option<String> {
     if path
         .rsplit_once(':')
         .is_some_and(|(_, action)| GOOGLE.contains(&action))

@@ -15,7 +15,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use crate::error_response::REASON;
 use crate::telemetry::recorder::Recorder;
-use crate::telemetry::usage::UsageScanner;
+use crate::telemetry::usage::{ScannedUsage, UsageScanner};
 use crate::upstream::body::{Body, BoxError};
 use crate::upstream::echo::SentSecret;
 
@@ -31,8 +31,11 @@ struct Running {
     /// Released after the call is recorded.
     _running: TaskTrackerToken,
     began: Instant,
-    is_model_call: bool,
+    /// Whether the request makes a model use tokens.
+    uses_tokens: bool,
     scanner: Option<UsageScanner>,
+    /// Whether the program has received the whole response.
+    has_ended: bool,
 }
 
 impl CallRecord {
@@ -45,7 +48,8 @@ impl CallRecord {
                 ..Call::default()
             },
             began: Instant::now(),
-            is_model_call: false,
+            uses_tokens: false,
+            has_ended: false,
             scanner: None,
         }))
     }
@@ -90,10 +94,11 @@ impl CallRecord {
         }
     }
 
-    /// Looks for token counts in the response.
-    pub(crate) fn expect_usage(&mut self) {
+    /// Looks for token counts in the response. `model` is the one that the request names, if the agent knows it.
+    pub(crate) fn expect_usage(&mut self, model: Option<&str>) {
         if let Some(running) = &mut self.0 {
-            running.is_model_call = true;
+            running.uses_tokens = true;
+            running.call.model = cut(model.unwrap_or_default());
         }
     }
 
@@ -106,9 +111,10 @@ impl CallRecord {
         if let Some(reason) = response.headers().get(REASON) {
             running.call.reason = cut(reason.to_str().unwrap_or_default());
         }
-        if running.is_model_call && response.status().is_success() {
+        if running.uses_tokens && response.status().is_success() {
             running.scanner = Some(UsageScanner::new(response.headers()));
         }
+        running.has_ended = response.body().is_end_stream();
         response.map(|body| RecordedBody { body, running }.boxed_unsync())
     }
 }
@@ -129,8 +135,32 @@ impl Drop for Running {
             .unwrap_or_default();
         call.time_ms = millis(now.saturating_sub(duration));
         call.duration_ms = millis(duration);
-        call.usage = self.scanner.take().and_then(UsageScanner::finish);
+
+        if self.uses_tokens && may_be_billed(&call) {
+            let scanned = self
+                .scanner
+                .take()
+                .map(|scanner| scanner.finish(self.has_ended));
+            let ScannedUsage {
+                tokens,
+                is_complete,
+                model,
+            } = scanned.unwrap_or_default();
+            call.usage = tokens;
+            call.usage_incomplete = !is_complete;
+            if call.model.is_empty() {
+                call.model = cut(&model.unwrap_or_default());
+            }
+        }
         self.recorder.add(call);
+    }
+}
+
+/// Whether the model may have worked: it has answered, or the call ended while the agent was waiting for it.
+fn may_be_billed(call: &Call) -> bool {
+    match call.reason.as_str() {
+        "" => call.status < 300,
+        reason => matches!(reason, "upstream-late" | "upstream-broken"),
     }
 }
 
@@ -154,6 +184,11 @@ impl HttpBody for RecordedBody {
         {
             scanner.feed(data);
         }
+        this.running.has_ended = match &frame {
+            Some(Ok(_)) => this.body.is_end_stream(),
+            Some(Err(_)) => false,
+            None => true,
+        };
         Poll::Ready(frame)
     }
 

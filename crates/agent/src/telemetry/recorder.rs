@@ -1,7 +1,7 @@
 //! Collects the records of calls, and passes them in batches to the call log and to the cluster. No call waits for
 //! either.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use evermint_client::{AgentConnection, Call, CallReport, CallTotals, Client, Error};
@@ -48,6 +48,8 @@ pub(crate) struct Recording {
 struct Outputs {
     /// The name in the call log.
     sandbox: String,
+    /// The user of the sandbox. It is kept because the last calls may be recorded after the bundle is gone.
+    user: OnceLock<String>,
     recorder: Arc<Recorder>,
     client: Client,
     log: Option<mpsc::Sender<Vec<Call>>>,
@@ -92,6 +94,7 @@ impl Recording {
             connection,
             unreported: metrics.unreported.clone(),
             sandbox: client.snapshot().sandbox_name().to_owned(),
+            user: OnceLock::new(),
             recorder,
             client,
             log,
@@ -102,6 +105,8 @@ impl Recording {
             }),
             has_unreported: Notify::new(),
         };
+        outputs.remember_user();
+
         let stop = CancellationToken::new();
         let outputs = Arc::new(outputs);
         let task = tokio::spawn(Arc::clone(&outputs).run(stop.clone()));
@@ -129,8 +134,8 @@ impl Recording {
         outputs.pass_on();
 
         tokio::select! {
-                   () = Box::pin(outputs.report_rest()) => {}
-                   () = deadline => {}
+            () = Box::pin(outputs.report_rest()) => {}
+            () = deadline => {}
         }
         outputs
             .unreported
@@ -181,11 +186,25 @@ impl Outputs {
         }
     }
 
+    fn remember_user(&self) {
+        if let Some(user) = self.client.snapshot().user() {
+            self.user.get_or_init(|| user.to_owned());
+        }
+    }
+
     fn pass_on(&self) {
         let mut calls = std::mem::take(&mut *lock(&self.recorder.ended));
         if calls.is_empty() {
             return;
         }
+
+        self.remember_user();
+        if let Some(user) = self.user.get() {
+            for call in &mut calls {
+                call.user.clone_from(user);
+            }
+        }
+
         add(&mut lock(&self.report), &calls);
         self.has_unreported.notify_one();
         let count = calls.len() as u64;
@@ -264,6 +283,7 @@ fn add(report: &mut CallReport, calls: &[Call]) {
             (1..400, "") => {}
             _ => totals.failed += 1,
         }
+        totals.usage_incomplete += u64::from(call.usage_incomplete);
         if let Some(usage) = &call.usage {
             totals.usage.get_or_insert_default().add(usage);
         }

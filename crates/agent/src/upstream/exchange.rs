@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use evermint_client::{AccessPolicy, Auth, Credential, Route, Snapshot, Token};
 use evermint_metrics::Counted;
-use http::header::{CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING};
+use http::header::{
+    AUTHORIZATION, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, TRANSFER_ENCODING, UPGRADE,
+    USER_AGENT,
+};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
@@ -18,6 +21,7 @@ use crate::quota::Slot;
 use crate::state::AgentState;
 use crate::telemetry::call_record::CallRecord;
 use crate::telemetry::call_span::CallSpan;
+use crate::telemetry::usage::uses_tokens;
 use crate::upstream::body::{Body, Recording};
 use crate::upstream::echo::{EchoDetector, SentSecret};
 use crate::upstream::lease::{self, Lease};
@@ -221,13 +225,23 @@ impl<'a> Exchange<'a> {
                 state.metrics.retried.inc();
                 return Ok(None);
             }
-            Ok(Err(failure)) => return Err(failed(&failure)),
+            Ok(Err(failure)) => {
+                let mut error = failed(&failure);
+                if let UpstreamFailure::Unreachable(_) = failure {
+                    error.message += state.destinations.proxy_hint();
+                }
+                return Err(error);
+            }
             Err(why) => {
                 let text = format!("{} did not answer in time: {why}", echoes.host());
                 let status = StatusCode::GATEWAY_TIMEOUT;
                 return Err(ErrorResponse::new(status, "upstream-late", text));
             }
         };
+        if tokens.is_empty() && answer.status() == StatusCode::UNAUTHORIZED {
+            warn_of_own_git_login(&self.head.headers, echoes.host());
+        }
+
         let refusals = self.refusals(&mut answer, tokens).await;
         if !refusals.is_empty() {
             Box::pin(hide_tokens(&mut answer, &mut echoes)).await;
@@ -259,10 +273,20 @@ impl<'a> Exchange<'a> {
             .set_host(uri.host().unwrap_or_default(), uri.port_u16());
         self.record.set_path(path, &attempt.secrets);
         self.record.set_token(provider, token);
-        if self.head.method == Method::POST
-            && (attempt.content.is_routed || access::models::is_model_call(uri.path()))
-        {
-            self.record.expect_usage();
+
+        // A WebSocket begins with GET. Its messages are not read, so the record shows that its usage is unknown.
+        let sends_input =
+            self.head.method == Method::POST || self.head.headers.contains_key(UPGRADE);
+        if sends_input && uses_tokens(uri.path(), attempt.content.is_routed) {
+            let model = match first {
+                SentToken::Route(route) if attempt.content.is_routed => {
+                    Some(route.model().to_owned())
+                }
+                _ => {
+                    access::models::in_path(path).or_else(|| attempt.content.members?.text("model"))
+                }
+            };
+            self.record.expect_usage(model.as_deref());
         }
     }
 
@@ -485,5 +509,19 @@ async fn hide_tokens(answer: &mut Response<ResponseBody>, echoes: &mut EchoDetec
         headers.remove(CONTENT_ENCODING);
         headers.remove(CONTENT_LENGTH);
         answer.body_mut().replace(text);
+    }
+}
+
+/// Explains why git's request without a placeholder was refused. A header from git's configuration replaces the one from the
+/// agent's credential helper, and a CI checkout stores the token of its job there.
+fn warn_of_own_git_login(headers: &HeaderMap, host: &str) {
+    let is_git = headers
+        .get(USER_AGENT)
+        .is_some_and(|name| name.as_bytes().starts_with(b"git/"));
+    if is_git && headers.contains_key(AUTHORIZATION) {
+        tracing::warn!(
+            "{host} refused a login that git sent instead of the sandbox's token; remove it from the remote's URL, or from the \
+             setting that `git config --name-only --get-regexp extraheader` shows"
+        );
     }
 }

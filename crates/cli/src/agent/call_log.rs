@@ -167,10 +167,15 @@ fn describe(call: &Call, record: &mut impl LogRecord) {
         ("url.path", &call.path),
         ("rule", &call.rule),
         ("reason", &call.reason),
+        ("gen_ai.request.model", &call.model),
+        ("user.id", &call.user),
     ] {
         if !text.is_empty() {
             record.add_attribute(key, text.clone());
         }
+    }
+    if call.usage_incomplete {
+        record.add_attribute("usage_incomplete", true);
     }
     let numbers = [
         ("generation", call.generation),

@@ -128,6 +128,12 @@ impl Snapshot {
         self.content().map_or("", |c| &c.bundle.sandbox_name)
     }
 
+    /// The user whose tokens the sandbox gets from connectors. Replicas before 0.1.5 do not send it.
+    pub fn user(&self) -> Option<&str> {
+        let user = self.content()?.bundle.user.as_str();
+        (!user.is_empty()).then_some(user)
+    }
+
     /// Whether the sandbox's list of allowed hosts, if it has one, contains this endpoint. `host` is in lower case. The list
     /// does not apply to the endpoints of credentials and routes.
     pub fn allows_host(&self, host: &str, port: u16) -> bool {

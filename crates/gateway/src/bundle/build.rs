@@ -177,6 +177,10 @@ pub(crate) fn build(
     bundle.generation = inputs.generation.0;
     bundle.revision.clone_from(&revision);
     bundle.environment_revision = environment_revision;
+    // The user never changes, so it is left out of the revision, which has to be the same in every release.
+    if let Some(user) = &inputs.sandbox.user {
+        bundle.user = user.to_string();
+    }
     // Without a data key, no agent gets this bundle, because its secret cannot be checked.
     bundle.report_key = report_key::derive(keyring, &inputs.sandbox).unwrap_or_default();
 

@@ -97,3 +97,45 @@ async fn the_token_counts_of_whole_and_streamed_answers_reach_the_cluster() {
     let report = gateway.last_calls().unwrap();
     assert_eq!((report.count, report.totals[0].usage), (2, Some(sum)));
 }
+
+#[tokio::test]
+async fn a_call_has_its_model_and_its_user_and_the_totals_show_missing_usage() {
+    let (config, mut batches) = logging();
+    let world = World::start(config, async |request: http::Request<_>| {
+        let (status, body) = match request.uri().query() {
+            Some("counted") => (200, r#"{"model":"m-1","usage":{"prompt_tokens":3}}"#),
+            Some("refused") => (400, "{}"),
+            _ => (200, "data: {\"model\":\"m-1\"}\n\ndata: [DONE]\n\n"),
+        };
+        response(status, &[], full(body))
+    })
+    .await;
+    let user = "alice".to_owned();
+    world
+        .serve(v1::Bundle {
+            user,
+            ..world.bundle(2)
+        })
+        .await;
+
+    for (path, model, is_incomplete) in [
+        ("/v1/chat/completions?counted", "m-1", false),
+        ("/v1/chat/completions", "m-1", true),
+        ("/v1/chat/completions?refused", "", false),
+        ("/v1/messages/count_tokens", "", false),
+    ] {
+        let request = world.request("POST", path).body(full("{}")).unwrap();
+        text(world.send(Link::Http2, request).await.into_body()).await;
+
+        let call = next(&mut batches).await;
+        assert_eq!(
+            (&*call.model, &*call.user, call.usage_incomplete),
+            (model, "alice", is_incomplete),
+            "{path}"
+        );
+    }
+
+    world.running.agent.shutdown(evermint_mocks::BOUND).await;
+    let totals = &world.gateway.last_calls().unwrap().totals[0];
+    assert_eq!((totals.calls, totals.usage_incomplete), (4, 1));
+}

@@ -77,8 +77,18 @@ fn check_report(fields: &mut RequestValidator, report: &v1::CallReport) {
         fields.problem("report.count", "is less than the number of calls");
     }
 
-    let texts = (report.calls.iter())
-        .flat_map(|c| [&c.provider, &c.method, &c.host, &c.path, &c.rule, &c.reason]);
+    let texts = (report.calls.iter()).flat_map(|c| {
+        [
+            &c.provider,
+            &c.method,
+            &c.host,
+            &c.path,
+            &c.rule,
+            &c.reason,
+            &c.model,
+            &c.user,
+        ]
+    });
     let texts = texts.chain(report.totals.iter().map(|totals| &totals.provider));
     if let Some(long) = texts.map(String::len).find(|length| *length > TEXT_MAX) {
         fields.too_long("report".to_owned(), long, TEXT_MAX);

@@ -113,6 +113,7 @@ impl CallHistory {
             sum.calls = sum.calls.saturating_add(totals.calls);
             sum.refused = sum.refused.saturating_add(totals.refused);
             sum.failed = sum.failed.saturating_add(totals.failed);
+            sum.usage_incomplete = sum.usage_incomplete.saturating_add(totals.usage_incomplete);
             if let Some(usage) = &totals.usage {
                 sum.usage.get_or_insert_default().add(usage);
             }
