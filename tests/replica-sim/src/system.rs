@@ -1,6 +1,7 @@
-//! Replaces five functions of the C library in this test program, so that the product needs no seam for them.
+//! Replaces six functions of the C library in this test program, so that the product needs no seam for them.
 //!
 //! `getrandom` feeds all random generators: those of hash maps, tokio's `select!`, election timeouts, ids and nonces.
+//! `clock_gettime` gives the simulated time to libraries that do not use tokio's clock, such as h2.
 //! The writes and syncs tell the [simulated disk](crate::disk) what would survive a power cut. Only the thread of the
 //! simulation is affected.
 #![allow(
@@ -42,6 +43,23 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, flags: c_uint) ->
     // SAFETY: the caller provides `length` writable bytes.
     unsafe { buffer.copy_from_nonoverlapping(bytes.as_ptr(), length) };
     length as isize
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::timespec) -> c_int {
+    if clock != libc::CLOCK_MONOTONIC || host::running().is_none() {
+        // SAFETY: the arguments are those of the caller.
+        return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as c_int;
+    }
+
+    let now_ms = host::now() as i64;
+    let simulated = libc::timespec {
+        tv_sec: now_ms / 1_000,
+        tv_nsec: now_ms % 1_000 * 1_000_000,
+    };
+    // SAFETY: the caller provides a writable `timespec`.
+    unsafe { time.write(simulated) };
+    0
 }
 
 #[unsafe(no_mangle)]

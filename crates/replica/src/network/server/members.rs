@@ -148,14 +148,13 @@ impl Replica for ServerState {
             meta,
             snapshot: data,
         };
+        // While the log is being flushed, openraft can postpone the installation, and apply later entries before it.
+        wait_until_flushed(local).await?;
         let installed = local.raft.install_full_snapshot(vote, snapshot).await;
         let installed = installed.map_err(stopped)?;
         // openraft skips a snapshot whose entries are in the log, and answers before they are on the disk. A snapshot that
         // it installs becomes the end of the log only in its next step.
-        quorum_read::log_end(local).await;
-        let flushed =
-            tokio::time::timeout(appends::APPEND_DEADLINE, local.trust.activity.flushed());
-        flushed.await.map_err(appends::late)?;
+        wait_until_flushed(local).await?;
         let vote = Some(vote_to_wire(installed.vote));
         Ok(Response::new(wire::InstallSnapshotResponse { vote }))
     }
@@ -362,6 +361,13 @@ impl ServerState {
             wall_ms: local.clock.wall().0,
         }))
     }
+}
+
+/// Waits until everything that Raft has accepted so far is on the disk.
+async fn wait_until_flushed(local: &Local) -> Result<(), Status> {
+    quorum_read::log_end(local).await;
+    let flushed = tokio::time::timeout(appends::APPEND_DEADLINE, local.trust.activity.flushed());
+    flushed.await.map_err(appends::late)
 }
 
 /// Refuses a leader that would overwrite what this replica has committed. `ids` are entries in the leader's log.
