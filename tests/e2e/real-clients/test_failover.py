@@ -1,9 +1,11 @@
-"""The README's example on three replicas, while the owner of its credential cannot reach Google and the leader is killed."""
+"""The README's example on three replicas, while the leader is killed and Google is unreachable or refuses the key."""
 
 import json
 import re
+import time
 
 from cluster import GATEWAYS, wait_for
+from mocks.issuers import google
 from mocks.world import world
 from sandbox import HERE
 
@@ -50,3 +52,30 @@ def test_the_example_works_without_the_leader_and_without_the_owners_route(sandb
         for n in range(len(GATEWAYS)):
             cluster.launch(n)
         cluster.leader()
+
+
+def test_the_example_recovers_by_itself_after_google_has_refused_the_key_for_a_minute(sandbox, cluster):
+    sandbox.write("work/agent.py", re.search(r"(?s)```python\n(.*?)```", GUIDE)[1])
+    leader = cluster.leader()
+    sandbox.attach("google", "claude-sonnet-5-5")
+    assert ANSWER in sandbox.run("python3", "agent.py", options=["--isolate"])
+
+    def verdict():
+        return json.loads(sandbox.evermint("provider refresh status google -o json"))["refreshes"][0]["verdict"]
+
+    # A disabled key also invalidates its tokens. The rotation stands for the next scheduled mint, an hour away.
+    google.refuses_until = time.monotonic() + 60
+    world.tokens.clear()
+    sandbox.evermint("provider rotate google")
+    wait_for("the refusal", lambda: verdict() == "needs-reauthorization")
+    cluster.kill(leader)
+    try:
+        cluster.leader()
+        time.sleep(max(0, google.refuses_until - time.monotonic()))
+        assert 2 <= google.refusals <= 5
+
+        wait_for("the recovery", lambda: verdict() == "fresh")
+        assert ANSWER in sandbox.run("python3", "agent.py", options=["--isolate"])
+    finally:
+        google.refuses_until = 0
+        cluster.start(leader)
