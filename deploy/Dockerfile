@@ -1,18 +1,23 @@
 # docker build -f deploy/Dockerfile -t evermint .
+#
+# To skip the compilation, unpack a release archive, and add --build-context archive=DIRECTORY.
 
 FROM rust:1.95-bookworm AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv
 WORKDIR /src
 COPY . .
-# No system package is needed: protobuf files are compiled by protox, TLS is built from source.
 RUN deploy/package && mkdir /evermint && tar -xzf target/package/*.tar.gz --strip-components=1 -C /evermint
+
+FROM scratch AS archive
+COPY --from=build /evermint /
 
 FROM debian:bookworm-slim
 RUN apt-get update \
     && apt-get install --yes --no-install-recommends ca-certificates \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --system --uid 10001 --home-dir /var/lib/evermint --create-home evermint
-COPY --from=build /evermint/licenses /usr/share/doc/evermint/licenses
-COPY --from=build /evermint/bin/evermint /usr/local/bin/evermint
+COPY --from=archive /licenses /usr/share/doc/evermint/licenses
+COPY --from=archive /bin/evermint /usr/local/bin/evermint
 USER evermint
 ENV EVERMINT_DATA_DIR=/var/lib/evermint/data
 VOLUME /var/lib/evermint

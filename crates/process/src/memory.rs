@@ -7,8 +7,13 @@ use crate::exit::advised;
 use crate::system;
 
 /// With glibc's allocator, `malloc` and `free` take a fifth of the time of a write.
+#[cfg(not(feature = "jemalloc"))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+#[cfg(feature = "jemalloc")]
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Forbids core dumps of this process and its children, and protects its memory as [`protect`] does.
 pub fn no_core_dumps() -> Result<()> {

@@ -289,6 +289,7 @@ async fn the_replicas_beside_openshell_give_it_tokens() {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
+        let settings = pod.here(&settings, &pods);
         file("/etc/evermint/config/evermint.toml", &settings);
         file(
             "/etc/evermint/secrets/kek",
@@ -299,7 +300,7 @@ async fn the_replicas_beside_openshell_give_it_tokens() {
             "an-admin-token-for-tests",
         );
         file("/var/lib/evermint/.keep", "");
-        // An unsigned token with the claim `iss`. tests/e2e/kubernetes has a real API server.
+        // An unsigned token with the claim `iss`. tests/e2e/platforms has a real API server.
         let token = "eyJhbGciOiJSUzI1NiJ9.eyJpc3MiOiJodHRwczovL2s4cy50ZXN0In0.AA";
         file("/etc/evermint/kubernetes/token", token);
         file("/etc/evermint/kubernetes/ca.crt", &certificate[0].1);
