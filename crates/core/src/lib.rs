@@ -9,20 +9,84 @@
 //! [`bundle`] the data for sandboxes. [`profile`] describes provider types. [`port`] contains the traits that
 //! other crates implement.
 
+// The commands, the function that applies them, provider types, and the traits that other crates implement.
 pub mod apply;
 pub mod command;
-mod model;
 pub mod port;
 pub mod profile;
-mod rules;
-mod storage;
-mod types;
 
-// The folders order the files. Each of their modules has its path at the root of the crate.
+// Values without rules of their own: ids, times, secrets, addresses and small collections.
+pub mod access;
+pub mod cause;
+pub mod field;
+pub mod hosts;
+pub mod id;
+mod intern;
+pub mod labels;
+pub mod login_material;
+mod merge;
+pub mod network;
+pub mod proxy;
+pub mod secret;
+pub mod small_map;
+pub mod strategy;
+pub mod time;
+pub mod timing;
+pub mod upstream;
+pub mod variable;
+
+// The objects of the replicated state.
+pub mod assertion;
+pub mod attachment;
+pub mod audit;
+pub mod client;
+pub mod cluster_ca;
+pub mod cluster_issuer;
+pub mod connector;
+pub mod credential;
+pub mod granted;
+pub mod idempotency;
+pub mod identity;
+pub mod keys;
+pub mod kind;
+pub mod mint;
+pub mod provider;
+pub mod revocation;
+pub mod settings;
+pub mod signing;
+pub mod state;
+pub mod webhook;
+
+// Pure functions of the state: what is due, who owns it, what a sandbox gets, and what always holds.
+pub mod amendment;
+pub mod backoff;
+pub mod bundle;
+pub mod change;
+pub mod clock_changes;
+pub mod derived;
+pub mod destinations;
+pub mod doubt;
+pub mod environment;
+pub mod failover;
+pub mod forwarding;
+pub mod invariant;
+pub mod lineage;
+pub mod material_expiry;
+pub mod placement;
+pub mod refresh;
+pub mod refused_token;
+pub mod renewal;
+pub mod shared_grant;
+pub mod spent;
+pub mod tickets;
+
+// How the state and its commands are stored, and which versions run together.
+pub mod encoding;
+pub mod legacy_causes;
+pub mod record;
+pub mod stored_changes;
+pub mod version;
+
 /// The path of [`cluster_ca`] in release 0.1.1.
 #[doc(hidden)]
-pub use model::cluster_ca as admission;
-pub use model::*;
-pub use rules::*;
-pub use storage::*;
-pub use types::*;
+pub use cluster_ca as admission;

@@ -26,8 +26,8 @@ use evermint_protocol::voters::VoterHealth;
 
 use super::clients::encode_identity;
 use super::sandboxes::attachment;
-use crate::login_advice;
 use crate::bundle::encode::verdict;
+use crate::login_advice;
 use crate::ports::MemberRole;
 
 /// An optional value as text, which is empty without a value.
@@ -215,7 +215,10 @@ pub(crate) fn refresh(
         None if health.cause.is_empty() => material_expiry::warning(&deadlines, state.date(now))
             .map(|(cause, remedy)| (cause, remedy.to_owned()))
             .unwrap_or_default(),
-        None => (health.cause.clone(), login_advice::with_provider(&health.remedy, &provider)),
+        None => (
+            health.cause.clone(),
+            login_advice::with_provider(&health.remedy, &provider),
+        ),
     };
     let current = blocking.map_or_else(|| credential.verdict(now), |_| health.verdict);
     // The warning is about the material that expires first.
