@@ -16,12 +16,13 @@ use evermint_cli::{
     agent, apply, audit, client, connector, helpers, inference, integrate, keys, provider, sandbox,
 };
 use evermint_dev as dev;
+use evermint_personal as personal;
 use evermint_process::exit;
 use evermint_server::{serve, settings};
 
 use crate::host::connector::{self as host_connector, ConnectorCommand};
 use crate::host::replica_options::showing;
-use crate::host::{cluster, doctor, keygen, personal, recovery, support_bundle};
+use crate::host::{cluster, doctor, keygen, recovery, support_bundle};
 use crate::{brief_help, completions, long_help, man};
 
 const EXAMPLES: &str = "\

@@ -4,7 +4,6 @@ pub mod cluster;
 pub mod connector;
 pub mod doctor;
 pub mod keygen;
-pub mod personal;
 pub mod recovery;
 pub mod replica_options;
 pub mod support_bundle;

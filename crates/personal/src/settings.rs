@@ -31,7 +31,8 @@ const COMMON: [&str; 5] = [
 /// How the names of settings that hold paths end.
 const PATH_SUFFIXES: [&str; 7] = ["_ca", "_cert", "_dir", "_dirs", "_file", "_files", "_key"];
 
-pub(crate) fn adjust_help(arg: clap::Arg) -> clap::Arg {
+/// Shows the most common options of `serve` in the help of `up`.
+pub fn adjust_help(arg: clap::Arg) -> clap::Arg {
     match arg.get_id().as_str() {
         "config" => arg.hide(true),
         name if COMMON.contains(&name) => arg.hide(false).help_heading(None),

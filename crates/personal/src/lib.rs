@@ -21,9 +21,10 @@ use evermint_server::{key_file, new_cluster};
 use process::Addresses;
 use serde_json::json;
 use settings::SettingsChange;
-pub(crate) use settings::adjust_help;
+pub use settings::adjust_help;
 
-pub(crate) const HELP: &str = "\
+/// The text after the options in the help of `up`.
+pub const HELP: &str = "\
 The replica keeps its key, admin token, data and log in ~/.evermint, listens on loopback, and requires the
 admin token. `up` adds a context for it, which becomes the current one unless you already have one.
 You can repeat the command at any time.
@@ -36,9 +37,13 @@ Examples:
   evermint up --issuers-allow-endpoints login.example.com
   evermint up --api-listen 127.0.0.1:8443 --peer-listen 127.0.0.1:8444 --admin-listen 127.0.0.1:8445";
 
+#[allow(
+    missing_docs,
+    reason = "clap would show the text in place of the command's own"
+)]
 #[derive(clap::Args, Debug)]
 #[group(skip)]
-pub(crate) struct UpArgs {
+pub struct UpArgs {
     /// Run in the foreground and log to standard error, for a service manager such as systemd.
     #[arg(long)]
     foreground: bool,
@@ -50,7 +55,8 @@ pub(crate) struct UpArgs {
 }
 
 impl UpArgs {
-    pub(crate) async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<ExitCode> {
+    /// Starts the personal replica, and creates it if necessary.
+    pub async fn run(self, client: &ClientArgs, given: &GivenOptions) -> Result<ExitCode> {
         let replica = directory()?;
         if self.prepared {
             if !self.foreground {
@@ -89,7 +95,8 @@ impl UpArgs {
     }
 }
 
-pub(crate) async fn down(out: OutputFormat) -> Result<()> {
+/// Stops the personal replica.
+pub async fn down(out: OutputFormat) -> Result<()> {
     let replica = directory()?;
     let _lock = replica.path.is_dir().then(|| lock(&replica)).transpose()?;
 
