@@ -267,7 +267,7 @@ fn fingerprints(
         return None;
     }
 
-    let old = refresh_token::of(&secrets(app, credential).ok()?)?;
+    let old = refresh_token::from_material(&secrets(app, credential).ok()?)?;
     if !state.has(Feature::KnownTokens) {
         // At this feature level, fingerprints are per workspace and only the spent token has one.
         let spent = app
@@ -293,7 +293,7 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
     let token = match minted.new_material.get(REFRESH_TOKEN) {
         Some(first) if refresh.is_logging_in() => first.clone(),
         Some(_) => return None,
-        None => refresh_token::of(&secrets(app, credential).ok()?)?,
+        None => refresh_token::from_material(&secrets(app, credential).ok()?)?,
     };
     if !matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)) {
         return app

@@ -69,7 +69,7 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
     let routes: Vec<RouteInput> = of_workspace
         .iter()
         .filter(|route| sandbox.providers.contains(&route.provider))
-        .filter_map(|route| RouteInput::of(state, route))
+        .filter_map(|route| RouteInput::collect(state, route))
         .map(|route| route.for_sandbox(state, &sandbox))
         .collect();
     let attached: Vec<AttachedInput> = sandbox
@@ -118,7 +118,7 @@ pub fn inputs(state: &State, sandbox: SandboxId) -> Option<Inputs> {
 
 impl RouteInput {
     /// Collects the objects of a route. `None` if its provider does not exist.
-    pub fn of(state: &State, route: &Arc<Route>) -> Option<Self> {
+    pub fn collect(state: &State, route: &Arc<Route>) -> Option<Self> {
         let provider = state.providers.get(&route.provider)?.clone();
         let key = route
             .credential

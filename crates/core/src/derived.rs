@@ -110,7 +110,7 @@ impl Credential {
 }
 
 /// The credentials that are derived from `parent`.
-pub fn of<'a>(
+pub fn children<'a>(
     state: &'a State,
     parent: &'a CredentialId,
 ) -> impl Iterator<Item = &'a Arc<Credential>> {
@@ -126,7 +126,7 @@ pub fn borrowers<'a>(
     state: &'a State,
     parent: &'a CredentialId,
 ) -> impl Iterator<Item = &'a Arc<Credential>> {
-    of(state, parent).filter(|child| child.borrows_tickets() && !child.is_spare())
+    children(state, parent).filter(|child| child.borrows_tickets() && !child.is_spare())
 }
 
 /// Whether a sandbox or a client has no token until `parent` lends a ticket.

@@ -69,7 +69,7 @@ struct RoutedApi {
 impl ProviderDestinations {
     /// For a provider with the profile and the routes that it has in `state`. Its settings need not be the stored ones.
     pub fn in_state(state: &State, catalog: &Catalog, provider: &Provider) -> Self {
-        let found = catalog.of(state, &provider.workspace, &provider.kind);
+        let found = catalog.for_type(state, &provider.workspace, &provider.kind);
         Self::new(
             found.as_ref().map(CatalogEntry::profile),
             provider,
@@ -151,7 +151,7 @@ impl ProviderDestinations {
     }
 
     /// The destinations of a credential, and of the narrowed tokens that are derived from it.
-    pub fn of(&self, key: &CredentialKey) -> Destinations {
+    pub fn for_credential(&self, key: &CredentialKey) -> Destinations {
         let key = key.base();
         let own_routes = self.routes.iter().filter(|route| route.keys.contains(&key));
         let own_routes = Vec::from_iter(own_routes.map(|route| &route.api));
@@ -205,7 +205,7 @@ impl ProviderDestinations {
         let mut keys = self.route(route).into_iter().flat_map(|route| &route.keys);
         self.allows_vendor.is_none()
             && self.base_url.is_none()
-            && keys.any(|key| !self.of(key).withheld.is_empty())
+            && keys.any(|key| !self.for_credential(key).withheld.is_empty())
     }
 
     /// Whether a route sends the credential `key`.
@@ -220,7 +220,7 @@ impl ProviderDestinations {
 
     /// The credentials that the vendor gets, although it did not get them `before`.
     pub fn released_since(&self, before: &Self) -> Vec<&CredentialKey> {
-        let is_withheld = |all: &Self, key| !all.of(key).withheld.is_empty();
+        let is_withheld = |all: &Self, key| !all.for_credential(key).withheld.is_empty();
         self.keys
             .iter()
             .filter(|key| is_withheld(before, key) && !is_withheld(self, key))
@@ -231,8 +231,12 @@ impl ProviderDestinations {
     pub fn beyond(&self, others: &[&Self]) -> Vec<Binding> {
         let mut added = Vec::new();
         for key in &self.keys {
-            let known = Vec::from_iter(others.iter().flat_map(|other| other.of(key).all()));
-            let own = self.of(key).all().into_iter();
+            let known = Vec::from_iter(
+                others
+                    .iter()
+                    .flat_map(|other| other.for_credential(key).all()),
+            );
+            let own = self.for_credential(key).all().into_iter();
             added.extend(own.filter(|new| !known.iter().any(|old| old.covers(new))));
         }
         without_covered(added)

@@ -29,7 +29,7 @@ pub struct GraceWindow {
 
 impl GraceWindow {
     /// The window after a lost mint. It counts from the first mint that may have used the token.
-    pub fn of(state: &State, refresh: &Refresh) -> Option<Self> {
+    pub fn after_lost_mint(state: &State, refresh: &Refresh) -> Option<Self> {
         let grace = Duration::from_millis(grace_ms(state, refresh)?);
         let reserve = (grace / 10).min(RESERVE_MAX);
         let last_send = refresh.lost.as_ref()?.at + (grace - reserve);
@@ -92,7 +92,10 @@ pub(crate) fn until(
     doubt: &Doubt,
     at: UnixMs,
 ) -> UnixMs {
-    let is_safe = match (refresh.config.replay, GraceWindow::of(state, refresh)) {
+    let is_safe = match (
+        refresh.config.replay,
+        GraceWindow::after_lost_mint(state, refresh),
+    ) {
         _ if !refresh.config.strategy.consumes_material() => true,
         (ReplayPolicy::Safe, _) => true,
         (ReplayPolicy::Strict, _) => false,

@@ -190,7 +190,7 @@ impl<'a> EnvironmentBuilder<'a> {
                 .collect();
             variables.sort_by(|a, b| a.key.cmp(&b.key));
 
-            let own = destinations.of(&credential.id.key);
+            let own = destinations.for_credential(&credential.id.key);
             self.environment.secrets.push(SecretPart {
                 provider: Arc::clone(provider),
                 credential: Arc::clone(credential),

@@ -65,7 +65,7 @@ impl Identity {
     }
 
     /// The identity that public material selects.
-    pub fn of(material: &std::collections::BTreeMap<String, String>) -> Option<Self> {
+    pub fn from_material(material: &std::collections::BTreeMap<String, String>) -> Option<Self> {
         Self::named(material.get(IDENTITY)?)
     }
 
@@ -109,7 +109,7 @@ impl RefreshConfig {
     pub fn identity(&self) -> Option<Identity> {
         self.subject
             .as_ref()
-            .and_then(|_| Identity::of(&self.material))
+            .and_then(|_| Identity::from_material(&self.material))
     }
 
     /// The subject of its assertions, if it has the cluster's identity.

@@ -71,7 +71,7 @@ pub fn record(state: &mut State, writer: Tenure) {
 
 impl History {
     /// Summarizes `state`.
-    pub fn of(state: &State) -> Self {
+    pub fn from_state(state: &State) -> Self {
         Self {
             position: state.meta.position,
             changed_at: state.date(state.meta.clock),
@@ -134,7 +134,7 @@ mod tests {
                 state.meta.position.0 += 1;
             }
         }
-        History::of(&state)
+        History::from_state(&state)
     }
 
     #[test]

@@ -73,7 +73,7 @@ pub enum SpecialAddress {
 
 impl SpecialAddress {
     /// Classifies an address; `None` if it is public. An IPv4 address inside an IPv6 address counts as itself.
-    pub fn of(ip: IpAddr) -> Option<Self> {
+    pub fn classify(ip: IpAddr) -> Option<Self> {
         match ip.to_canonical() {
             IpAddr::V4(ip) => Self::of_v4(ip),
             IpAddr::V6(ip) => Self::of_v6(ip),

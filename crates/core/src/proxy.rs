@@ -113,7 +113,7 @@ impl Proxies {
     }
 
     /// The proxy for `host`, a name or an address. `None` for a direct connection, which loopback always has.
-    pub fn of(&self, host: &str) -> Option<&Proxy> {
+    pub fn for_host(&self, host: &str) -> Option<&Proxy> {
         let host = host.trim_matches(['[', ']', '.']).to_ascii_lowercase();
         let address = host.parse::<IpAddr>().ok();
         if is_loopback(&host) {
@@ -250,7 +250,7 @@ mod tests {
     }
 
     fn way(proxies: &Proxies, host: &str) -> String {
-        let proxy = proxies.of(host);
+        let proxy = proxies.for_host(host);
         proxy.map_or_else(|| DIRECT.to_owned(), |p| p.authority.clone())
     }
 
@@ -300,14 +300,14 @@ mod tests {
         ] {
             assert_eq!(way(&proxies, host), expected, "{host}");
         }
-        let credentials = proxies.of("a.example").unwrap().credentials.clone();
+        let credentials = proxies.for_host("a.example").unwrap().credentials.clone();
         assert_eq!(credentials.unwrap().expose(), b"u@x:p:w");
     }
 
     #[test]
     fn the_environment_may_name_no_proxy_but_not_an_unusable_one() {
         let at_home = proxies(&["environment"], &[]).unwrap();
-        assert_eq!(at_home.of("a.example"), None);
+        assert_eq!(at_home.for_host("a.example"), None);
 
         let socks = proxies(&["environment"], &[("HTTPS_PROXY", "socks5://proxy:1080")]);
         assert_eq!(socks.unwrap_err(), ProxyError::UnusableVariable);

@@ -105,7 +105,7 @@ impl RetiredTokens {
         })
     }
 
-    pub(crate) fn of(credential: &Credential, user: Option<&UserId>) -> Option<Self> {
+    pub(crate) fn from_credential(credential: &Credential, user: Option<&UserId>) -> Option<Self> {
         let refresh = credential.refresh.as_ref()?;
         let spent = tokens(credential).filter(|(token, _)| refresh.has_spent(*token));
         let mut keys: Vec<_> = spent

@@ -40,7 +40,10 @@ pub struct Webhooks {
 
 impl Webhooks {
     /// The webhooks of one workspace.
-    pub fn of<'a>(&'a self, workspace: &'a Workspace) -> impl Iterator<Item = &'a Arc<Webhook>> {
+    pub fn in_workspace<'a>(
+        &'a self,
+        workspace: &'a Workspace,
+    ) -> impl Iterator<Item = &'a Arc<Webhook>> {
         self.all.values().filter(move |w| w.workspace == *workspace)
     }
 

@@ -194,7 +194,7 @@ where
             hide(brief.and_then(Result::err).unwrap_or(error))
         })?;
     let mut cli = Cli::from_arg_matches(&matches)?;
-    cli.given = GivenOptions::of(&matches);
+    cli.given = GivenOptions::from_matches(&matches);
 
     // This command only prints its --client-id, and does not authenticate with it.
     if matches.subcommand_name() == Some("integrate") {

@@ -20,7 +20,7 @@ impl Problem {
     }
 
     /// The problem, with the path in the command that solves it.
-    pub fn of(&self, path: &Path) -> String {
+    pub fn with_path(&self, path: &Path) -> String {
         let path = shown(path);
         let is_plain = |c: char| c.is_alphanumeric() || "_-./".contains(c);
         match path.chars().all(is_plain) {
@@ -90,7 +90,10 @@ mod tests {
     #[test]
     fn a_command_has_the_path_as_a_shell_reads_it() {
         let problem = Problem::new("`cat FILE`");
-        assert_eq!(problem.of("a/b.pem".as_ref()), "`cat a/b.pem`");
-        assert_eq!(problem.of("it's a.pem".as_ref()), r"`cat 'it'\''s a.pem'`");
+        assert_eq!(problem.with_path("a/b.pem".as_ref()), "`cat a/b.pem`");
+        assert_eq!(
+            problem.with_path("it's a.pem".as_ref()),
+            r"`cat 'it'\''s a.pem'`"
+        );
     }
 }

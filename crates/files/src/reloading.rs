@@ -33,7 +33,9 @@ pub fn reloading_authorities(
             let bytes = read(path, CERTIFICATES_MAX);
             let bytes = bytes.map_err(|error| format!("cannot read {}: {error}", shown(path)))?;
             let found = certificates(&bytes);
-            all.extend(found.map_err(|problem| format!("{} {}", shown(path), problem.of(path)))?);
+            all.extend(
+                found.map_err(|problem| format!("{} {}", shown(path), problem.with_path(path)))?,
+            );
         }
         build(all)
     };

@@ -260,7 +260,7 @@ fn the_command_in_a_refusal_converts_the_file() {
     ] {
         let given = shell.run(&format!("{command} | tee 'my key'"));
         let problem = PrivateKey::parse(&given, None).unwrap_err();
-        let problem = problem.of("my key".as_ref());
+        let problem = problem.with_path("my key".as_ref());
         let convert = problem.split('`').nth(1).unwrap();
         // The option stands for the user, who types the passphrase.
         let converted = shell.run(&format!("{convert} -passin pass:word; cat converted.pem"));

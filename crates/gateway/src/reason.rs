@@ -244,7 +244,7 @@ reasons! {
 
 impl Reason {
     /// The reason of an error that tonic made.
-    pub(crate) fn of(code: Code) -> Self {
+    pub(crate) fn from_code(code: Code) -> Self {
         match code {
             Code::Cancelled => Self::Cancelled,
             Code::InvalidArgument => Self::InvalidArgument,

@@ -26,7 +26,7 @@ const BRIEF_CATCH_UP: Duration = Duration::from_secs(1);
 const CONTACT_CHECK: Duration = Duration::from_millis(20);
 
 /// The error of a staleness, which is measured in whole milliseconds.
-const ROUNDING: Duration = Duration::from_millis(2);
+const ROUNDING_ERROR: Duration = Duration::from_millis(2);
 
 /// Limits of reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,7 +153,7 @@ impl ReplicaState {
             let (staleness, waited) = (self.view.staleness(), began.elapsed());
             // The leader's appends can confirm a replica that cannot connect to it.
             let is_confirmed =
-                staleness.is_some_and(|s| is_answered || s + ROUNDING < age + waited);
+                staleness.is_some_and(|s| is_answered || s + ROUNDING_ERROR < age + waited);
             let is_alone = self.view.without_leader() >= leader_wait;
             if is_confirmed || is_alone || self.view.is_behind() {
                 return self.check_staleness().map(drop);

@@ -54,7 +54,7 @@ use crate::transport::routes::Routes;
 use crate::transport::{connections, health};
 
 /// Time for running calls to finish after a shutdown.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Configuration of the server.
 #[derive(Clone, Debug)]
@@ -217,7 +217,7 @@ async fn run(
             shutdown.run_until_cancelled(operations.drop_expired_tokens()),
             async {
                 shutdown.cancelled().await;
-                tokio::time::sleep(DRAIN).await;
+                tokio::time::sleep(DRAIN_TIMEOUT).await;
             },
         );
     };

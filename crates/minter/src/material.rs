@@ -259,8 +259,8 @@ impl<'a> Material<'a> {
     }
 
     fn lacks(&self, field: &MaterialField) -> bool {
-        let is_waived =
-            Identity::of(self.public).is_some_and(|identity| identity.waives(field.name));
+        let is_waived = Identity::from_material(self.public)
+            .is_some_and(|identity| identity.waives(field.name));
         field.need == Need::Required && !self.has(field.name) && !is_waived
     }
 

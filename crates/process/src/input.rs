@@ -34,7 +34,7 @@ pub fn public_keys(path: &Path) -> Result<Vec<String>> {
 fn parse<T>(path: &Path, parse: fn(&[u8]) -> Result<T, Problem>) -> Result<T> {
     let bytes = evermint_files::read(path, CERTIFICATES_MAX);
     let parsed = parse(&bytes.map_err(|error| cannot(path, &error))?);
-    parsed.map_err(|problem| usage(format!("{} {}", path.display(), problem.of(path))))
+    parsed.map_err(|problem| usage(format!("{} {}", path.display(), problem.with_path(path))))
 }
 
 fn cannot(path: &Path, error: &io::Error) -> anyhow::Error {

@@ -20,7 +20,7 @@ struct UserFile {
 }
 
 /// The refresh token that a mint with this material sends. One from a response is newer than the one in a file.
-pub fn of(secrets: &BTreeMap<String, Secret>) -> Option<Secret> {
+pub fn from_material(secrets: &BTreeMap<String, Secret>) -> Option<Secret> {
     if let Some(token) = secrets.get(REFRESH_TOKEN) {
         return Some(token.clone());
     }
@@ -52,7 +52,7 @@ mod tests {
         ] {
             let secrets = material.iter();
             let secrets = secrets.map(|(name, text)| ((*name).to_owned(), Secret::from(*text)));
-            let found = of(&secrets.collect());
+            let found = from_material(&secrets.collect());
             assert_eq!(found.as_ref().and_then(Secret::expose_str), token);
         }
     }

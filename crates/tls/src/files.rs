@@ -129,7 +129,7 @@ fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>
 fn wrong(path: &Path, problem: &Problem) -> Error {
     Error::File {
         path: path.to_owned(),
-        problem: problem.of(path),
+        problem: problem.with_path(path),
     }
 }
 

@@ -17,9 +17,9 @@ use crate::world::World;
 /// Faults that run at the same time, if there are enough replicas.
 const LANES: usize = 2;
 /// Pause after a fault that could not be injected at the moment.
-const PAUSE: Duration = Duration::from_millis(300);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
 /// A campaign that could not inject a fault for this long fails.
-const TIMEOUT: Duration = Duration::from_secs(240);
+const INJECTION_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// How often each nemesis has to inject its fault, and how often it has started to.
 struct Score {
@@ -89,10 +89,10 @@ async fn lane(
             }
             Ok(Injected::No) => {
                 let idle = lock(score).not_injected(n);
-                if idle > TIMEOUT {
+                if idle > INJECTION_TIMEOUT {
                     return Err(format!("no occasion for {}", nemesis.name()));
                 }
-                sleep(PAUSE).await;
+                sleep(RETRY_DELAY).await;
             }
             Err(missed) => {
                 world.fail(format!(

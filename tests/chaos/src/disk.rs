@@ -16,7 +16,7 @@ use crate::tool::run;
 const BYTES: u64 = 192 << 20;
 /// How often unmounting a busy disk is tried, and the pause between two tries.
 const TRIES: u32 = 200;
-const AGAIN: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Environment variable that tells a process that it runs in its own mount namespace.
 const ENTERED: &str = "CHAOS_MOUNT_NAMESPACE";
 
@@ -102,7 +102,7 @@ impl Disk {
                 // A killed process may take a moment to close its files.
                 Err(why) => last = why,
             }
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Err(last)
     }

@@ -25,9 +25,9 @@ use crate::settings::times;
 use crate::world::World;
 
 /// How long recording the final state may take.
-const BOUND: Duration = Duration::from_secs(90);
+const FINAL_STATE_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long one request may take.
-const ASK: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits until the cluster has recovered: it has one leader, accepts a write, has every credential minted,
 /// and answers every read.
@@ -48,7 +48,7 @@ pub async fn recover(world: &Arc<World>) -> Result<(), String> {
         .await?;
     // A mint in doubt waits until its token expires, and then an operator has to authorize again.
     let bound = times::ACCESS_TTL + times::RECOVERY;
-    let mut operator = Operator::new(world, "last carer");
+    let mut operator = Operator::new(world, "last reauthorizer");
     let deadline = tokio::time::Instant::now() + bound;
     loop {
         load::look_after(&mut operator, world).await;
@@ -108,7 +108,7 @@ pub async fn look(world: &Arc<World>) -> Result<(), String> {
 async fn note_credentials(world: &Arc<World>) -> Result<(), String> {
     for credential in &world.credentials {
         let status = world
-            .until("a credential is idle", BOUND, || async {
+            .until("a credential is idle", FINAL_STATE_TIMEOUT, || async {
                 let status = world.refresh_status(credential).await.ok_or("no status")?;
                 match status.ticket.is_none() {
                     true => Ok(status),
@@ -166,21 +166,25 @@ async fn note_issuers(world: &Arc<World>) {
 async fn note_states(world: &Arc<World>) -> Result<(), String> {
     let members: Vec<Place> = world.members().collect();
     let statuses = world
-        .until("all replicas are at one position", BOUND, || async {
-            let asked = members
-                .iter()
-                .copied()
-                .map(|place| world.status_with_hash(place));
-            let statuses = futures::future::join_all(asked).await;
-            let positions: BTreeSet<_> = statuses
-                .iter()
-                .map(|status| status.as_ref().map(|s| s.position))
-                .collect();
-            match positions.len() == 1 && !positions.contains(&None) {
-                true => Ok(statuses),
-                false => Err(format!("positions {positions:?}")),
-            }
-        })
+        .until(
+            "all replicas are at one position",
+            FINAL_STATE_TIMEOUT,
+            || async {
+                let asked = members
+                    .iter()
+                    .copied()
+                    .map(|place| world.status_with_hash(place));
+                let statuses = futures::future::join_all(asked).await;
+                let positions: BTreeSet<_> = statuses
+                    .iter()
+                    .map(|status| status.as_ref().map(|s| s.position))
+                    .collect();
+                match positions.len() == 1 && !positions.contains(&None) {
+                    true => Ok(statuses),
+                    false => Err(format!("positions {positions:?}")),
+                }
+            },
+        )
         .await?;
     for (place, status) in members.iter().zip(statuses) {
         let status = status.ok_or(format!("replica {place} does not answer"))?;
@@ -320,8 +324,8 @@ where
 {
     let what = format!("replica {place} answers");
     world
-        .until(&what, BOUND, || async {
-            let answer = tokio::time::timeout(ASK, call(world.channel(place))).await;
+        .until(&what, FINAL_STATE_TIMEOUT, || async {
+            let answer = tokio::time::timeout(REQUEST_TIMEOUT, call(world.channel(place))).await;
             let answer = answer.map_err(|_| "no answer".to_owned())?;
             answer
                 .map(Response::into_inner)

@@ -188,7 +188,7 @@ pub enum Event {
         detail: String,
     },
     /// The harness saw that the fault took effect.
-    FaultBites {
+    FaultTookEffect {
         /// Number of the fault.
         fault: FaultId,
         /// The observed effect, for the report.

@@ -44,7 +44,10 @@ pub fn start(world: &Arc<World>, stop: &watch::Receiver<bool>) -> JoinSet<()> {
     }
     operators.spawn(change(Operator::new(world, "changer"), stop.clone()));
     operators.spawn(live(Operator::new(world, "lifecycle"), stop.clone()));
-    operators.spawn(care(Operator::new(world, "carer"), stop.clone()));
+    operators.spawn(reauthorize_lost_grants(
+        Operator::new(world, "reauthorizer"),
+        stop.clone(),
+    ));
     for connector in users::connectors() {
         let operator = Operator::new(world, users::of_connector(&connector));
         operators.spawn(users::live(operator, connector, stop.clone()));
@@ -220,7 +223,7 @@ pub async fn configure(operator: &mut Operator, credential: &Credential) -> bool
 
 /// Creates new grants for credentials that have lost theirs: the response of a strict issuer is lost if its
 /// replica is killed, and then only a person can help.
-async fn care(mut operator: Operator, stop: watch::Receiver<bool>) {
+async fn reauthorize_lost_grants(mut operator: Operator, stop: watch::Receiver<bool>) {
     let world = Arc::clone(operator.world());
     while !*stop.borrow() {
         sleep(CARE_PACE).await;

@@ -182,7 +182,7 @@ fn evaluate(dir: &Path, failed: &[String], keep: bool) -> ExitCode {
         }
     };
     let violations = check::check(&history);
-    let summary = Summary::of(&history);
+    let summary = Summary::from_history(&history);
     let text = summary.text();
     let result = summary.result(&violations, failed);
     say(&text);

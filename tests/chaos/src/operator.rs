@@ -26,11 +26,11 @@ use crate::users;
 use crate::world::{Credential, World};
 
 /// How long an operator waits for an answer.
-const TIMEOUT: Duration = Duration::from_secs(8);
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// Pause before a call that has to succeed is repeated.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Timeout of status requests by the harness.
-const LOOK: Duration = Duration::from_secs(3);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// The provider setting that holds registers and counters.
 pub(crate) const SETTING: &str = "n";
 /// Metadata key of the gateway's own error reason.
@@ -112,7 +112,7 @@ impl Operator {
                 _ if started.elapsed() > bound => {
                     return Err(format!("{what:?}: not within {bound:?}: {ended:?}"));
                 }
-                Ended::Fail(_) | Ended::Info => sleep(AGAIN).await,
+                Ended::Fail(_) | Ended::Info => sleep(RETRY_DELAY).await,
             }
         }
     }
@@ -121,7 +121,7 @@ impl Operator {
     pub async fn call(&mut self, what: Call, minting: Option<&Minting<'_>>) -> Ended {
         let up = self.world.up();
         let Some(place) = self.rng.pick(&up) else {
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
             return Ended::Fail(Code::Unavailable);
         };
         let call = self.world.recorder.number();
@@ -131,7 +131,7 @@ impl Operator {
             caller: self.caller.clone(),
             what: what.clone(),
         });
-        let sent = timeout(TIMEOUT, send(&self.world, place, &what, minting)).await;
+        let sent = timeout(CALL_TIMEOUT, send(&self.world, place, &what, minting)).await;
         match sent {
             Ok(Ok(answer)) => {
                 note(Event::Ok {
@@ -156,7 +156,7 @@ impl Operator {
                 Ended::Info
             }
             Err(_) => {
-                let why = format!("no answer within {TIMEOUT:?}");
+                let why = format!("no answer within {CALL_TIMEOUT:?}");
                 note(Event::Info { call, why });
                 Ended::Info
             }
@@ -436,7 +436,7 @@ impl World {
         let leader = self.leader();
         places.sort_by_key(|place| Some(*place) != leader);
         for place in places {
-            if let Ok(Ok(answer)) = timeout(LOOK, ask(self.channel(place))).await {
+            if let Ok(Ok(answer)) = timeout(STATUS_TIMEOUT, ask(self.channel(place))).await {
                 return Some(answer.into_inner());
             }
         }

@@ -21,7 +21,7 @@ use crate::{campaign, failpoint, finale, load, nemesis, start, users, watcher, w
 /// Maximum duration of one fault; then the run fails.
 const INJECTION_MAX: Duration = Duration::from_secs(400);
 /// Pause between the last fault and the final checks: staleness bounds and backoffs pass.
-const HEALED: Duration = Duration::from_secs(10);
+const RECOVERY_PAUSE: Duration = Duration::from_secs(10);
 
 /// Runs the cluster with faults. Returns failures that the history does not show. The history is in the
 /// directory of the settings.
@@ -183,7 +183,7 @@ async fn whole(
     phase(Phase::Faults);
     act(world).await?;
     phase(Phase::Healed);
-    sleep(HEALED).await;
+    sleep(RECOVERY_PAUSE).await;
     finale::recover(world).await?;
     let mut aftermath = std::mem::take(&mut *world.aftermath.lock().await);
     while let Some(ended) = aftermath.join_next().await {

@@ -20,13 +20,13 @@ use crate::rng::SeededRng;
 use crate::world::World;
 
 /// Pause between two reads of a polling sandbox, and between two samples of the library.
-const PACE: Duration = Duration::from_millis(250);
+const READ_INTERVAL: Duration = Duration::from_millis(250);
 /// Timeout of one request to one replica: longer than a replica waits to catch up.
-const TRY: Duration = Duration::from_secs(3);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A read without an answer in this time has failed: enough for two rounds over all replicas.
 const READ_BOUND: Duration = Duration::from_secs(10);
 /// A stream without messages for this long is replaced by one from another replica.
-const SILENCE: Duration = Duration::from_secs(5);
+const SILENT_STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A watching sandbox switches to another replica after 1 to this many messages.
 const MESSAGES_MAX: u64 = 20;
 /// An unchanged snapshot of the library is recorded again after this many samples.
@@ -102,7 +102,7 @@ impl Reader {
         while !*stop.borrow_and_update() {
             self.read().await;
             if self.way == ReadMode::Polling {
-                sleep(PACE).await;
+                sleep(READ_INTERVAL).await;
             }
         }
     }
@@ -119,16 +119,16 @@ impl Reader {
             self.rng.shuffle(&mut places);
             for place in places {
                 let tried = match self.way {
-                    ReadMode::Polling => timeout(TRY, self.poll(place)).await,
+                    ReadMode::Polling => timeout(REQUEST_TIMEOUT, self.poll(place)).await,
                     ReadMode::Watching | ReadMode::Library => Ok(self.follow(place).await),
                 };
                 match tried {
                     Ok(Ok(())) => return,
                     Ok(Err(why)) => said.push((place, why)),
-                    Err(_) => said.push((place, format!("no answer within {TRY:?}"))),
+                    Err(_) => said.push((place, format!("no answer within {REQUEST_TIMEOUT:?}"))),
                 }
             }
-            sleep(PACE).await;
+            sleep(READ_INTERVAL).await;
         }
         world.failed_reads.fetch_add(1, Ordering::Relaxed);
         world.recorder.note(Event::ReadFailed {
@@ -177,8 +177,8 @@ impl Reader {
                 .map(|first| (stream, first))
                 .ok_or(Status::new(Code::Unavailable, "the stream ended at once"))
         };
-        let opened = timeout(TRY, open).await;
-        let opened = opened.map_err(|_| format!("no message within {TRY:?}"))?;
+        let opened = timeout(REQUEST_TIMEOUT, open).await;
+        let opened = opened.map_err(|_| format!("no message within {REQUEST_TIMEOUT:?}"))?;
         let (mut stream, mut message) = opened.map_err(|status| said(&status))?;
         for _ in 0..self.rng.number(1..MESSAGES_MAX) {
             match message.bundle.take() {
@@ -187,7 +187,7 @@ impl Reader {
             }
             asked = self.world.recorder.now();
             let next = tokio::select! {
-                next = timeout(SILENCE, stream.message()) => next,
+                next = timeout(SILENT_STREAM_TIMEOUT, stream.message()) => next,
                 _ = self.stop.changed() => return Ok(()),
             };
             // A stream may end, break or become silent at any time; the next replica has to answer then.
@@ -263,7 +263,7 @@ impl Reader {
                 }
             }
             tokio::select! {
-                () = sleep(PACE) => {}
+                () = sleep(READ_INTERVAL) => {}
                 _ = self.stop.changed() => {}
             }
         }

@@ -20,9 +20,9 @@ use crate::world::{Claims, Credential, Seen, World, channels};
 use crate::{load, users};
 
 /// How long the cluster may take to start.
-const START: Duration = Duration::from_secs(90);
+const START_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout of one call during the set-up.
-const CALL: Duration = Duration::from_secs(60);
+const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of credentials at the strict issuer; every third accepts a used refresh token again.
 const STRICT: usize = 24;
 /// Number of credentials at the independent issuer.
@@ -122,7 +122,7 @@ pub async fn replicas(world: &Arc<World>) -> Result<(), String> {
     for place in &members {
         world.places[*place].start(&world.net);
     }
-    world.well(&members, START).await
+    world.well(&members, START_TIMEOUT).await
 }
 
 /// Registers the objects that exist for the whole run, and waits until every credential is minted.
@@ -139,7 +139,7 @@ pub async fn register(world: &Arc<World>) -> Result<(), String> {
         let create = Call::CreateProvider {
             provider: credential.provider.clone(),
         };
-        operator.insist(create, CALL, None).await?;
+        operator.insist(create, CALL_TIMEOUT, None).await?;
         let mut tries = 0;
         while !load::configure(&mut operator, credential).await {
             tries += 1;
@@ -150,7 +150,7 @@ pub async fn register(world: &Arc<World>) -> Result<(), String> {
     }
     for credential in &world.credentials {
         world
-            .until("the first mint", START, || async {
+            .until("the first mint", START_TIMEOUT, || async {
                 let status = world.refresh_status(credential).await.ok_or("no status")?;
                 match status.generation > 0 {
                     true => Ok(()),

@@ -7,7 +7,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 /// Timeout of a command; normally they take milliseconds.
-const BOUND: Duration = Duration::from_secs(30);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs a command and returns its output.
 ///
@@ -18,9 +18,9 @@ pub async fn run(line: &[&str]) -> Result<String, String> {
     let mut command = Command::new(program);
     command.args(words).stdin(Stdio::null()).kill_on_drop(true);
     let shown = format!("{:?}", command.as_std());
-    let output = timeout(BOUND, command.output())
+    let output = timeout(COMMAND_TIMEOUT, command.output())
         .await
-        .map_err(|_| format!("{shown}: not within {BOUND:?}"))?
+        .map_err(|_| format!("{shown}: not within {COMMAND_TIMEOUT:?}"))?
         .map_err(|e| format!("{shown}: {e}"))?;
     if !output.status.success() {
         let said = String::from_utf8_lossy(&output.stderr);

@@ -28,7 +28,7 @@ const RETURN_TO: &str = "https://app.example/done";
 /// The beginning of a user's id. A user's sandbox has that id as its name.
 const USER: &str = "user-";
 /// Pause between two steps of a user.
-const PACE: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(9);
+const STEP_INTERVAL: Range<Duration> = Duration::from_secs(2)..Duration::from_secs(9);
 
 /// The names of the connectors, which are clients that the issuer knows.
 pub fn connectors() -> impl Iterator<Item = String> {
@@ -117,7 +117,7 @@ pub async fn live(mut operator: Operator, name: String, mut stop: watch::Receive
                 .await;
         }
         tokio::select! {
-            () = sleep(operator.rng.time(&PACE)) => {}
+            () = sleep(operator.rng.time(&STEP_INTERVAL)) => {}
             _ = stop.changed() => return,
         }
     }

@@ -22,11 +22,11 @@ use crate::sandbox::Contents;
 use crate::settings::Settings;
 
 /// Timeout of one call to one replica: longer than the replica's own timeout for a proposal.
-const CALL: Duration = Duration::from_secs(7);
+const CALL_TIMEOUT: Duration = Duration::from_secs(7);
 /// Connect timeout.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of a status request.
-const STATUS: Duration = Duration::from_secs(2);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval of [`World::until`].
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
@@ -170,7 +170,7 @@ impl World {
             ..Default::default()
         };
         let mut client = ClusterClient::new(self.channel(place));
-        let answer = timeout(STATUS, client.get_cluster_status(request)).await;
+        let answer = timeout(STATUS_TIMEOUT, client.get_cluster_status(request)).await;
         Some(answer.ok()?.ok()?.into_inner())
     }
 
@@ -356,8 +356,8 @@ pub struct Fault {
 
 impl Fault {
     /// Records that the fault took effect.
-    pub fn bites(&self, evidence: impl Into<String>) {
-        self.recorder.note(Event::FaultBites {
+    pub fn took_effect(&self, evidence: impl Into<String>) {
+        self.recorder.note(Event::FaultTookEffect {
             fault: self.id,
             evidence: evidence.into(),
         });
@@ -383,8 +383,8 @@ pub(crate) fn channels(net: &Network, places: usize) -> Vec<Channel> {
     let channel = |place| {
         Endpoint::from_shared(format!("http://{}", net.api(place)))
             .expect("a URL")
-            .connect_timeout(CONNECT)
-            .timeout(CALL)
+            .connect_timeout(CONNECT_TIMEOUT)
+            .timeout(CALL_TIMEOUT)
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(2))
             .connect_lazy()

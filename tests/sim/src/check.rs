@@ -144,7 +144,7 @@ impl World {
         }
         let wait = self.config.settings.doubt_wait_ms;
         let window = is.refresh.as_ref();
-        let window = window.and_then(|r| GraceWindow::of(self.consensus.state(), r));
+        let window = window.and_then(|r| GraceWindow::after_lost_mint(self.consensus.state(), r));
         let is_in_grace = window.is_some_and(|window| ticket.granted_at <= window.last_start);
         let is_early = u128::from(wait) > ticket.granted_at.since(doubt.since).as_millis();
         if is_in_grace {

@@ -135,7 +135,7 @@ impl RoutableCall {
                 .find(|(t, _)| t == tail)
                 .map_or("", |(_, protocol)| protocol),
             Self::Messages { .. } | Self::CountTokens => "anthropic_messages",
-            Self::Generate { action, .. } if action.ends_with("awPredict") => "vertex_raw_predict",
+            Self::Generate { action, .. } if is_raw_predict(action) => "vertex_raw_predict",
             Self::Generate { .. } => "google_generate_content",
             Self::Models | Self::Model(_) => "model_discovery",
             Self::Other { dialect, rest, .. } => match dialect {
@@ -185,7 +185,7 @@ impl RoutableCall {
     pub(crate) fn needs_body(&self) -> bool {
         match self {
             Self::OpenAi(_) | Self::Messages { .. } | Self::CountTokens => true,
-            Self::Generate { action, .. } => action.ends_with("awPredict"),
+            Self::Generate { action, .. } => is_raw_predict(action),
             Self::Models | Self::Model(_) | Self::Other { .. } => false,
         }
     }
@@ -263,6 +263,10 @@ fn google(version: &str, rest: &str) -> Option<RoutableCall> {
             action: action.to_owned(),
         },
     })
+}
+
+fn is_raw_predict(action: &str) -> bool {
+    matches!(action, "rawPredict" | "streamRawPredict")
 }
 
 #[cfg(test)]

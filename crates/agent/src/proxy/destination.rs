@@ -196,7 +196,7 @@ impl Destinations {
         endpoint: &ProxyTarget,
         time: Duration,
     ) -> Result<PlainConnection, NoConnection> {
-        let proxy = self.plain_proxies.of(&endpoint.host).cloned();
+        let proxy = self.plain_proxies.for_host(&endpoint.host).cloned();
         let stream = match &proxy {
             None => self.connect(endpoint, time).await?,
             Some(proxy) => {
@@ -238,7 +238,7 @@ impl Destinations {
         endpoint: &ProxyTarget,
         time: Duration,
     ) -> Result<TcpStream, NoConnection> {
-        let Some(proxy) = self.proxies.of(&endpoint.host) else {
+        let Some(proxy) = self.proxies.for_host(&endpoint.host) else {
             return self.connect(endpoint, time).await;
         };
         self.check_behind_proxy(endpoint).await?;
@@ -286,7 +286,7 @@ impl Destinations {
     fn is_inner(&self, ip: IpAddr) -> bool {
         use SpecialAddress as Kind;
 
-        match SpecialAddress::of(ip) {
+        match SpecialAddress::classify(ip) {
             Some(Kind::Unspecified | Kind::Loopback | Kind::LinkLocal | Kind::Metadata) => true,
             // Networks of pods and companies use all of these ranges.
             Some(

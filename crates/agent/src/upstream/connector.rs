@@ -41,7 +41,7 @@ impl Service<Uri> for TcpConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let proxy = uri.host().and_then(|host| self.proxies.of(host));
+        let proxy = uri.host().and_then(|host| self.proxies.for_host(host));
         let proxy = proxy.filter(|_| uri.scheme() == Some(&Scheme::HTTPS));
         match proxy {
             Some(proxy) => Box::pin(through(proxy.clone(), self.tcp.clone(), uri)),

@@ -229,7 +229,7 @@ impl Files {
         let bytes =
             bytes.map_err(|error| usage(format!("cannot read {}: {error}", file.display())))?;
         let text = decode(&bytes)
-            .map_err(|problem| usage(format!("{} {}", file.display(), problem.of(file))))?;
+            .map_err(|problem| usage(format!("{} {}", file.display(), problem.with_path(file))))?;
         drop(bytes);
         if text.trim().is_empty() {
             self.blank.push(file.to_owned());

@@ -114,7 +114,7 @@ impl KeyValue {
         let bytes = bytes.with_context(|| format!("{key}: cannot read {origin}"))?;
         let text = binary_as_pem(&bytes).and_then(|pem| pem.map_or_else(|| decode(&bytes), Ok));
         let text = text.map_err(|problem| {
-            let problem = path.map_or_else(|| problem.to_string(), |path| problem.of(path));
+            let problem = path.map_or_else(|| problem.to_string(), |path| problem.with_path(path));
             anyhow!("{key}: {origin} {problem}")
         })?;
         match trim(&text) {

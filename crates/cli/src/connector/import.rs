@@ -125,7 +125,8 @@ pub(super) async fn import(args: ImportArgs, client: &ClientContext) -> Result<(
     };
     let bytes =
         bytes.with_context(|| format!("cannot read {}", evermint_files::shown(&args.file)))?;
-    let text = evermint_files::decode(&bytes).map_err(|problem| usage(problem.of(&args.file)))?;
+    let text =
+        evermint_files::decode(&bytes).map_err(|problem| usage(problem.with_path(&args.file)))?;
     drop(bytes);
     let (numbers, grants): (Vec<_>, Vec<_>) = parse(&text)?.into_iter().unzip();
     drop(text);

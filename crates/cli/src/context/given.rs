@@ -21,7 +21,7 @@ pub(super) const WORKLOAD_CREDENTIALS: [&str; 4] = [
 pub struct GivenOptions(BTreeMap<String, ValueSource>);
 
 impl GivenOptions {
-    pub fn of(matches: &ArgMatches) -> Self {
+    pub fn from_matches(matches: &ArgMatches) -> Self {
         let levels = std::iter::successors(Some(matches), |m| Some(m.subcommand()?.1));
         let given = levels.flat_map(|level| {
             level

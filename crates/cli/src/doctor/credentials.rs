@@ -186,7 +186,7 @@ async fn issuers(
         let url = overrides.iter().find_map(|o| o.of(&url)).unwrap_or(&url);
         let host = url.host_str()?;
         let issuer = format!("{host}:{}", url.port_or_known_default()?);
-        Some(match proxies.of(host) {
+        Some(match proxies.for_host(host) {
             Some(proxy) => (proxy.authority.clone(), format!("the proxy for {issuer}")),
             None => (issuer, "an issuer".to_owned()),
         })

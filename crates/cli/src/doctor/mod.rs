@@ -17,7 +17,7 @@ use crate::common::ListArgs;
 use crate::common::context::ClientContext;
 
 /// Time to connect to a replica or an issuer.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The workspaces to check: all, unless the caller has chosen one or may not read all.
 pub async fn workspaces(client: &ClientContext) -> ListArgs {
@@ -37,7 +37,7 @@ pub async fn workspaces(client: &ClientContext) -> ListArgs {
 
 /// Whether `address` accepts a connection.
 pub async fn connect(address: &str) -> Result<()> {
-    let connecting = timeout(CONNECT, TcpStream::connect(address)).await;
-    connecting.map_err(|_| anyhow!("no answer within {CONNECT:?}"))??;
+    let connecting = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    connecting.map_err(|_| anyhow!("no answer within {CONNECT_TIMEOUT:?}"))??;
     Ok(())
 }

@@ -32,13 +32,13 @@ the file stays as it is. SIGTERM and SIGINT stop the command and leave the file 
 /// Longest time that a replica waits for a change before it answers, also with HTTP/1.1.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Shortest time between two requests that give no newer token.
-const INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an older token is ignored after a newer one. A replica without contact to the others serves old tokens
 /// for `max_staleness`, 5 minutes by default. After that, an older generation means that the credential was deleted
 /// and registered again.
 const IGNORE_OLDER: Duration = Duration::from_secs(600);
 /// Time for the command after a change.
-const EXEC: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES)]
@@ -140,7 +140,7 @@ impl FileArgs {
                 Ok(_) => confirmed = Instant::now(),
                 Err(_) => {}
             }
-            sleep(INTERVAL.saturating_sub(asked.elapsed())).await;
+            sleep(RETRY_INTERVAL.saturating_sub(asked.elapsed())).await;
         }
     }
 
@@ -182,7 +182,7 @@ impl FileArgs {
                 .env_remove(SECRET)
                 .spawn()
                 .context("the command was not started")?;
-            match timeout(EXEC, child.wait()).await {
+            match timeout(COMMAND_TIMEOUT, child.wait()).await {
                 Ok(status) if status.as_ref().is_ok_and(|s| s.success()) => {}
                 Ok(status) => bail!("the command failed: {}", status?),
                 Err(_) => {

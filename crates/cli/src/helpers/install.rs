@@ -30,7 +30,7 @@ const GOOGLE_STS: &str = "https://sts.googleapis.com/v1/token";
 /// Time that Google's libraries give the helper, in milliseconds. More than the default of --deadline.
 const GOOGLE_TIMEOUT_MS: u32 = 60_000;
 /// Time for the first token after an installation.
-const TRIAL: Duration = Duration::from_secs(5);
+const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Maximum size of another program's configuration, in bytes.
 const CONFIGURATION_MAX: usize = 16 << 20;
@@ -192,7 +192,7 @@ impl InstallCommand {
     /// Asks for the token once, as the program will do, and tells why there is none.
     async fn warn(&self, client: &ClientArgs) {
         let token = match self.common().source.reader(client) {
-            Ok(reader) => reader.within(TRIAL).read().await,
+            Ok(reader) => reader.within(FIRST_TOKEN_TIMEOUT).read().await,
             Err(error) => Err(error),
         };
         let problem = match token {

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use crate::common::gateways::ClientArgs;
 
 /// Time to connect to one replica.
-const CONNECT: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for one request to one replica, without the time that it may wait for a change.
 const ATTEMPT: Duration = Duration::from_secs(3);
 /// Backoffs after no replica had a token; each is twice as long as the one before.
@@ -201,7 +201,7 @@ impl TokenReader {
         let mut http = reqwest::Client::builder()
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
-            .connect_timeout(CONNECT);
+            .connect_timeout(CONNECT_TIMEOUT);
         if urls.iter().any(|url| url.scheme() == "https") {
             let configs = args.tls()?;
             let config = ClientConfig::clone(&configs.borrow());

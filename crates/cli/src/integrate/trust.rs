@@ -74,7 +74,7 @@ pub(super) async fn commands(
         workspace: text_or(&client.workspace, "default").parse()?,
         provider: provider.parse()?,
     };
-    let verifier = verifier.or_else(|| Verifier::of(&refresh));
+    let verifier = verifier.or_else(|| Verifier::for_refresh(&refresh));
     let trust = Trust {
         identity,
         subject: text_or(&refresh.identity_subject, &by_name.to_string()).to_owned(),
@@ -132,7 +132,7 @@ fn audience_at(url: &str) -> &str {
 }
 
 impl Verifier {
-    fn of(refresh: &v1::RefreshStatus) -> Option<Self> {
+    fn for_refresh(refresh: &v1::RefreshStatus) -> Option<Self> {
         match refresh.token_url.split('/').nth(2) {
             None if refresh.strategy.starts_with("aws-") => Some(Self::Aws),
             Some("api.anthropic.com") => Some(Self::Anthropic),

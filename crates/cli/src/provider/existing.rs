@@ -50,7 +50,7 @@ impl Existing {
         let mut known_settings = found.config.clone();
         known_settings.extend(settings.clone());
 
-        let source = LoginSource::of(profile, &known_settings, &options.scopes);
+        let source = LoginSource::for_profile(profile, &known_settings, &options.scopes);
         let replica = client.gateways.personal_replica();
         let login = match (&source, &replica) {
             (Some(source), Some(_)) if found.is_empty() => {

@@ -75,7 +75,7 @@ impl MintOutcome {
 
     /// Returns the outcome of the mint that was requested with the configuration `epoch`; `None` while it is
     /// open.
-    pub(crate) fn of(status: &v1::RefreshStatus, epoch: u64) -> Option<Self> {
+    pub(crate) fn from_status(status: &v1::RefreshStatus, epoch: u64) -> Option<Self> {
         if status.authorization_epoch != epoch {
             return Some(Self::Voided);
         }
@@ -130,7 +130,7 @@ pub(crate) async fn wait_for_mint(
             if rejected.any(|change| asked.contains(&change.position)) {
                 return Ok((MintOutcome::Rejected, status));
             }
-            let end = MintOutcome::of(&status, requested.authorization_epoch);
+            let end = MintOutcome::from_status(&status, requested.authorization_epoch);
             if requested.change_pending
                 && status.change_pending
                 && end.is_some_and(|end| end != MintOutcome::Minted)
@@ -232,16 +232,19 @@ mod tests {
             (status(Retry, None, 1), Some(MintOutcome::Failed)),
             (status(Retry, Some(Retry), 1), Some(MintOutcome::Failed)),
         ] {
-            assert_eq!(MintOutcome::of(&status, 7), end, "{status:?}");
+            assert_eq!(MintOutcome::from_status(&status, 7), end, "{status:?}");
         }
         assert_eq!(
-            MintOutcome::of(&status(Due, None, 0), 8),
+            MintOutcome::from_status(&status(Due, None, 0), 8),
             Some(MintOutcome::Voided)
         );
         let doubt = v1::RefreshStatus {
             doubt: Some(v1::Doubt::default()),
             ..status(Rotate, None, 0)
         };
-        assert_eq!(MintOutcome::of(&doubt, 7), Some(MintOutcome::InDoubt));
+        assert_eq!(
+            MintOutcome::from_status(&doubt, 7),
+            Some(MintOutcome::InDoubt)
+        );
     }
 }

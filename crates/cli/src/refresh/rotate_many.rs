@@ -184,7 +184,7 @@ async fn follow(
             );
             let (end, cause) = match statuses.get(&name) {
                 Some(status) => (
-                    MintOutcome::of(status, rotation.epoch),
+                    MintOutcome::from_status(status, rotation.epoch),
                     status.cause.clone(),
                 ),
                 None => (Some(MintOutcome::Voided), String::new()),

@@ -31,9 +31,9 @@ use crate::sandbox::bundle::Bundle;
 use crate::sandbox::environment::EnvironmentView;
 
 /// Delay between attempts to follow a bundle again.
-const RESUME: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// How long following a bundle is tried again.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Subcommand)]
 pub enum SandboxCommand {
@@ -362,9 +362,9 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
         let mut stream = match (opened, followed) {
             (Ok(stream), _) => stream,
             // The cluster may be restarting.
-            (Err(error), Some(at)) if !spent && at.elapsed() < TIMEOUT => {
+            (Err(error), Some(at)) if !spent && at.elapsed() < RECONNECT_TIMEOUT => {
                 note(&format!("{error:#}; trying again"));
-                tokio::time::sleep(RESUME).await;
+                tokio::time::sleep(RECONNECT_DELAY).await;
                 continue;
             }
             (Err(error), _) => return Err(error),
@@ -416,6 +416,6 @@ async fn watch(args: WatchArgs, client: &ClientContext) -> Result<()> {
             None => note(&format!("{url} closed the stream; trying another replica")),
         }
         client.gateways.turn();
-        tokio::time::sleep(RESUME).await;
+        tokio::time::sleep(RECONNECT_DELAY).await;
     }
 }

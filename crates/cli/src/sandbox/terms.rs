@@ -151,7 +151,7 @@ impl AttachmentArgs {
         provider: Option<&str>,
         reader: &mut ValueReader,
     ) -> Result<v1::Attachment> {
-        let access = match of(&self.access, provider)[..] {
+        let access = match values_for(&self.access, provider)[..] {
             [] => "",
             [level] => level.as_str(),
             _ => {
@@ -160,17 +160,17 @@ impl AttachmentArgs {
                 ));
             }
         };
-        let names = of(&self.variable, provider)
+        let names = values_for(&self.variable, provider)
             .into_iter()
             .map(|Renaming(from, to)| (from, to));
         let texts = |rules: &[Scoped<RequestPattern>]| {
-            of(rules, provider)
+            values_for(rules, provider)
                 .iter()
                 .map(ToString::to_string)
                 .collect()
         };
         Ok(v1::Attachment {
-            narrow: reader.plain(&of(&self.narrow, provider))?,
+            narrow: reader.plain(&values_for(&self.narrow, provider))?,
             variables: unique(names.collect::<Vec<_>>())?,
             access: access.to_owned(),
             rules: texts(&self.allow),
@@ -180,7 +180,7 @@ impl AttachmentArgs {
     }
 }
 
-fn of<T: Clone>(given: &[Scoped<T>], provider: Option<&str>) -> Vec<T> {
+fn values_for<T: Clone>(given: &[Scoped<T>], provider: Option<&str>) -> Vec<T> {
     given
         .iter()
         .filter(|s| s.provider.as_deref() == provider)

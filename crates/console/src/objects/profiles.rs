@@ -35,7 +35,7 @@ pub(crate) fn find(visit: &Visit, kind: &str) -> Result<CatalogEntry, Status> {
     let (catalog, state) = (evermint_profiles::catalog(), visit.view.state());
     let found = kind.parse().ok().and_then(|kind: ProviderType| {
         let kind = catalog.canonical(&state, &visit.workspace, &kind);
-        catalog.of(&state, &visit.workspace, &kind)
+        catalog.for_type(&state, &visit.workspace, &kind)
     });
     found.ok_or_else(|| Status::not_found("the catalogue has no such type"))
 }

@@ -239,7 +239,7 @@ impl Tx<'_> {
 
         let user = || self.state.providers.get(&was.id.provider)?.user();
         match is.and_then(|is| is.refresh.as_ref()) {
-            None => RetiredTokens::of(was, user()),
+            None => RetiredTokens::from_credential(was, user()),
             Some(new) if new.epoch != was.refresh.as_ref()?.epoch => {
                 RetiredTokens::of_replaced_login(was, user()?)
             }

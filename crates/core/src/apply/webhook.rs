@@ -47,7 +47,7 @@ impl Tx<'_> {
         }
         check_count(
             "webhooks",
-            webhooks.of(&workspace).count() + 1,
+            webhooks.in_workspace(&workspace).count() + 1,
             WEBHOOKS_MAX,
         )?;
         self.audit_change("create-webhook", format_args!("{workspace}/{name}"));
@@ -178,7 +178,11 @@ impl Tx<'_> {
         let Some(credential) = is.or(was).filter(|c| !c.is_derived()) else {
             return;
         };
-        let webhooks = self.state.webhooks.of(&credential.workspace).cloned();
+        let webhooks = self
+            .state
+            .webhooks
+            .in_workspace(&credential.workspace)
+            .cloned();
         for known in Vec::from_iter(webhooks) {
             for kind in EventType::ALL {
                 if known.wants(kind)

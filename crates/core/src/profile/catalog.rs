@@ -82,7 +82,7 @@ impl Catalog {
 
     /// The profile of the providers of type `kind` in `workspace`. Aliases do not match, because
     /// [`canonical`](Self::canonical) replaces them when a provider is created.
-    pub fn of(
+    pub fn for_type(
         &self,
         state: &State,
         workspace: &Workspace,

@@ -66,7 +66,7 @@ impl RouteUpstream {
         model: &str,
         key: Option<&CredentialKey>,
     ) -> Result<Upstream, NoUpstream> {
-        let pasted = PastedUrl::of(url);
+        let pasted = PastedUrl::parse(url);
         let of_path = url
             .path
             .trim_end_matches("/v1")

@@ -58,7 +58,7 @@ impl GoogleFileType {
     }
 
     /// The type with which a strategy mints.
-    pub fn of(strategy: Strategy) -> Option<Self> {
+    pub fn for_strategy(strategy: Strategy) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.strategy == strategy)
     }
 }

@@ -193,7 +193,7 @@ pub struct ExpectedIssuer {
 
 impl ExpectedIssuer {
     /// The issuer of a provider with these settings.
-    pub fn of(settings: &BTreeMap<String, String>, page: &str, token_url: &str) -> Self {
+    pub fn from_settings(settings: &BTreeMap<String, String>, page: &str, token_url: &str) -> Self {
         Self {
             id: settings.get(setting::ISSUER).cloned(),
             sends_iss: settings

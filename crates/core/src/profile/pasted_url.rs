@@ -26,7 +26,7 @@ pub(super) struct PastedUrl {
 }
 
 impl PastedUrl {
-    pub(super) fn of(url: &UpstreamUrl) -> Self {
+    pub(super) fn parse(url: &UpstreamUrl) -> Self {
         let call = CALLS.iter().find_map(|(end, family)| {
             let base = url.path.strip_suffix(end)?;
 

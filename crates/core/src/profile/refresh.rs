@@ -230,7 +230,7 @@ impl Profile {
         let spec = selected.as_ref();
         let mut errors = Vec::new();
         let mut material = request.material;
-        let identity = Identity::of(&material);
+        let identity = Identity::from_material(&material);
         let is_waived = |name: &str| identity.is_some_and(|identity| identity.waives(name));
         let is_public = spec.material.iter().any(|m| {
             m.name == "client_secret" && !m.required && !request.secrets.contains_key(&m.name)

@@ -233,7 +233,7 @@ impl Profile {
         model: &str,
         url: &UpstreamUrl,
     ) -> Result<Upstream, NoUpstream> {
-        let pasted = PastedUrl::of(url);
+        let pasted = PastedUrl::parse(url);
         let has_own_path = api.model_in_path || api.request_path.is_some();
         let is_for_other_api = pasted.family == Some(ApiFamily::OpenAi)
             && api.protocols == ["anthropic_messages"]

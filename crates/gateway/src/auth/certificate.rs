@@ -13,7 +13,7 @@ use x509_parser::prelude::{FromDer as _, X509Certificate};
 pub(crate) struct Thumbprint([u8; 32]);
 
 impl Thumbprint {
-    pub(crate) fn of(der: &[u8]) -> Self {
+    pub(crate) fn of_certificate(der: &[u8]) -> Self {
         Self(sha256(der))
     }
 

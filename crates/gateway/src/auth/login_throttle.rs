@@ -26,7 +26,7 @@ const WAITING_MAX: usize = 64;
 /// Maximum wait of a refusal.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 /// Time between two waiting refusals.
-const DELAY: Duration = Duration::from_millis(10);
+const REFUSAL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The failures that one replica has seen.
 pub(crate) struct LoginThrottle {
@@ -68,7 +68,7 @@ impl LoginThrottle {
             let _place = self.waiting.try_acquire().map_err(|_| TooMany)?;
             let turn = timeout(WAIT_MAX, self.line.lock()).await;
             let _turn = turn.map_err(|_| TooMany)?;
-            sleep(DELAY).await;
+            sleep(REFUSAL_INTERVAL).await;
         }
         Ok(())
     }
@@ -170,7 +170,7 @@ mod tests {
         assert_eq!(logins.failed(good).await, Ok(()), "another address");
         assert_eq!(began.elapsed(), Duration::ZERO);
         assert_eq!(line.remove(0).await, Ok(()));
-        assert_eq!(began.elapsed(), DELAY);
+        assert_eq!(began.elapsed(), REFUSAL_INTERVAL);
         // Callers that disconnect release their slots.
         line.clear();
         assert_eq!(logins.failed(bad).await, Ok(()));

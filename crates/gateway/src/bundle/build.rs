@@ -76,7 +76,7 @@ struct NotServed {
 
 impl Fingerprint {
     /// The fingerprint at `now`.
-    pub(crate) fn of(inputs: &Inputs, now: UnixMs) -> Self {
+    pub(crate) fn of_inputs(inputs: &Inputs, now: UnixMs) -> Self {
         Self {
             generation: inputs.generation,
             not_served: with_reasons(inputs, now).map(|(_, why)| why).collect(),

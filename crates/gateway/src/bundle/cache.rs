@@ -277,7 +277,7 @@ impl BundleCache {
             }
         }
         built.built_at = now;
-        let fingerprint = Fingerprint::of(&built.inputs, now);
+        let fingerprint = Fingerprint::of_inputs(&built.inputs, now);
         if fingerprint == built.fingerprint && encoded.is_complete() {
             return Some(encoded);
         }
@@ -316,7 +316,7 @@ impl BundleCache {
         let built = BuiltBundle {
             checked: state.meta.position,
             built_at: now,
-            fingerprint: Fingerprint::of(&inputs, now),
+            fingerprint: Fingerprint::of_inputs(&inputs, now),
             inputs,
             encoded: Some(Arc::clone(&encoded)),
         };

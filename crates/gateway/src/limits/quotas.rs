@@ -20,7 +20,11 @@ use crate::reason::Reason;
 pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result<(), Error> {
     let credentials_fit = |workspace: &Workspace, new: usize| {
         let all = state.credentials.len() - state.connection_count();
-        let count = || of(state, workspace).map(|p| p.credentials.len()).sum();
+        let count = || {
+            providers_in(state, workspace)
+                .map(|p| p.credentials.len())
+                .sum()
+        };
         room("credentials", new, bounds.credentials, all, count)
     };
     let refresh_fits = |c: &ConfigureRefresh| match state.providers.get(&c.credential.provider) {
@@ -31,7 +35,7 @@ pub(crate) fn check(bounds: &Bounds, state: &State, command: &Command) -> Result
     };
     let provider_fits = |c: &CreateProvider| {
         let all = state.providers.len() - state.connection_count();
-        let count = || of(state, &c.workspace).count();
+        let count = || providers_in(state, &c.workspace).count();
         room("providers", 1, bounds.providers, all, count)?;
         credentials_fit(&c.workspace, c.credentials.len() + c.refreshes.len())
     };
@@ -100,7 +104,11 @@ pub(crate) fn free(
         .filter(|s| s.workspace == *workspace);
     let clients = state.clients.values().filter(|c| c.workspace == *workspace);
     [
-        ("provider", bounds.providers, of(state, workspace).count()),
+        (
+            "provider",
+            bounds.providers,
+            providers_in(state, workspace).count(),
+        ),
         ("route", bounds.routes, routes.count()),
         ("sandbox", bounds.sandboxes, sandboxes.count()),
         ("client", limit::CLIENTS, clients.count()),
@@ -108,7 +116,10 @@ pub(crate) fn free(
     .map(|(kind, max, count)| (kind, max.saturating_sub(count)))
 }
 
-fn of<'a>(state: &'a State, workspace: &'a Workspace) -> impl Iterator<Item = &'a Arc<Provider>> {
+fn providers_in<'a>(
+    state: &'a State,
+    workspace: &'a Workspace,
+) -> impl Iterator<Item = &'a Arc<Provider>> {
     let providers = state.named_providers();
     providers.filter(move |p| p.workspace == *workspace)
 }

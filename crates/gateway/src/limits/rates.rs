@@ -12,7 +12,7 @@ use crate::error::{self, Error};
 use crate::limits::bounds::Bounds;
 
 /// How often full buckets are removed.
-const SWEEP: Duration = Duration::from_secs(60);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Calls with the same identity share a bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -57,7 +57,7 @@ impl RateLimiter {
     /// Removes full buckets regularly. Never returns.
     pub(crate) async fn sweep(&self) {
         loop {
-            tokio::time::sleep(SWEEP).await;
+            tokio::time::sleep(SWEEP_INTERVAL).await;
             self.buckets.retain_recent();
         }
     }

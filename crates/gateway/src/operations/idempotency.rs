@@ -24,7 +24,7 @@ const CALL_MAX: Duration = Duration::from_secs(90);
 const SETTLE_WAIT: Duration = Duration::from_secs(3);
 
 /// Delay before the next attempt to claim or to settle a key.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// What a call with a key has to do.
 pub(crate) enum Claim {
@@ -80,7 +80,7 @@ impl Operations {
                 // The claim may be in the log, but the write has not begun.
                 self.settle(id, attempt, None).await;
                 let message = format!("nothing was changed: {problem}");
-                return Err(error::new(Reason::NoLeader, message).retry(RETRY));
+                return Err(error::new(Reason::NoLeader, message).retry(RETRY_DELAY));
             }
         };
         if outcome? == Done::Changed(true) {
@@ -110,7 +110,7 @@ impl Operations {
         let proposer = Arc::clone(&self.ports.proposer);
         let settling = tokio::spawn(tokio::time::timeout(CALL_MAX, async move {
             while proposer.propose(command.clone()).await.is_err() {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }));
         let _ = tokio::time::timeout(SETTLE_WAIT, settling).await;
@@ -140,5 +140,5 @@ impl Operations {
 
 fn in_use() -> Error {
     let message = "the first request with this idempotency key is still running; retry later";
-    error::new(Reason::IdempotencyKeyInUse, message).retry(RETRY)
+    error::new(Reason::IdempotencyKeyInUse, message).retry(RETRY_DELAY)
 }

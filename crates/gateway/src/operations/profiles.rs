@@ -74,7 +74,7 @@ impl Operations {
         let found = self.replica.find(|state| {
             let written = ProviderType::from(id.clone());
             let kind = catalog.canonical(state, workspace, &written);
-            catalog.of(state, workspace, &kind)
+            catalog.for_type(state, workspace, &kind)
         });
         found
             .await?
@@ -88,7 +88,7 @@ impl Operations {
 
     pub(super) fn profile_of(&self, provider: &Provider) -> Option<CatalogEntry> {
         let catalog = &self.ports.catalog;
-        catalog.of(&self.state(), &provider.workspace, &provider.kind)
+        catalog.for_type(&self.state(), &provider.workspace, &provider.kind)
     }
 
     /// Imports all profiles of some texts, or none.

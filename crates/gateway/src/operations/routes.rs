@@ -237,7 +237,7 @@ impl Operations {
     ) -> Result<v1::ResolveRouteResponse, Error> {
         call.require(Role::Editor, &workspace)?;
         let (state, route) = self.route(call, workspace.clone(), name, true).await?;
-        let input = RouteInput::of(&state, &route);
+        let input = RouteInput::collect(&state, &route);
         let input = input.ok_or_else(|| error::not_found(Kind::Route, &route.name))?;
         let credential = input.credential.as_ref();
         let lacking = || error::not_found(Kind::Credential, &input.provider.name);

@@ -60,7 +60,7 @@ impl Operations {
         workspace: &Workspace,
     ) -> Result<Vec<Arc<Webhook>>, Error> {
         call.require(Role::Reader, workspace)?;
-        let mut webhooks = Vec::from_iter(self.state().webhooks.of(workspace).cloned());
+        let mut webhooks = Vec::from_iter(self.state().webhooks.in_workspace(workspace).cloned());
         webhooks.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(webhooks)
     }

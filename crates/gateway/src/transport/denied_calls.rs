@@ -25,7 +25,7 @@ const RECORD_EVERY: Duration = Duration::from_secs(2);
 const BURST: u32 = REFUSED_MAX as u32;
 
 /// How long one written record counts against the burst.
-const RECOVERY: Duration = Duration::from_secs(60);
+const BURST_RECOVERY_TIME: Duration = Duration::from_secs(60);
 
 /// The part of the burst that only calls without a recent record may use.
 const RESERVE: usize = REFUSED_MAX / 2;
@@ -143,9 +143,9 @@ impl Allowance {
     }
 
     fn left(&mut self, now: Instant) -> usize {
-        while self.left < BURST && now.duration_since(self.since) >= RECOVERY {
+        while self.left < BURST && now.duration_since(self.since) >= BURST_RECOVERY_TIME {
             self.left += 1;
-            self.since += RECOVERY;
+            self.since += BURST_RECOVERY_TIME;
         }
         if self.left == BURST {
             self.since = now;
@@ -221,7 +221,7 @@ mod tests {
             for caller in 0..BURST {
                 recorder.refuse(&format!("{round}-{caller}"), 1);
             }
-            recorded += recorder.record(RECOVERY / 2).len();
+            recorded += recorder.record(BURST_RECOVERY_TIME / 2).len();
         }
         assert_eq!(recorded, BURST as usize + 24 * 60 - 1);
     }

@@ -16,7 +16,11 @@ pub(super) struct Forwarded {
 impl Forwarded {
     /// `None` unless `peer` is one of the `proxies` and names a client. Each proxy appends its own peer to
     /// `X-Forwarded-For`, so everything before the last address that is no proxy is the client's own claim.
-    pub(super) fn of(peer: IpAddr, headers: &HeaderMap, proxies: &[IpNetwork]) -> Option<Self> {
+    pub(super) fn from_headers(
+        peer: IpAddr,
+        headers: &HeaderMap,
+        proxies: &[IpNetwork],
+    ) -> Option<Self> {
         let is_proxy = |ip: IpAddr| {
             proxies
                 .iter()
@@ -74,7 +78,7 @@ mod tests {
             for line in lines {
                 headers.append("x-forwarded-for", line.parse().unwrap());
             }
-            let found = Forwarded::of(peer.parse().unwrap(), &headers, &proxies);
+            let found = Forwarded::from_headers(peer.parse().unwrap(), &headers, &proxies);
             let expected = expected.map(|address| address.map(|a| a.parse().unwrap()));
             assert_eq!(found.map(|f| f.address), expected, "{peer} {lines:?}");
         }

@@ -9,7 +9,7 @@ use tonic_health::server::HealthReporter;
 use crate::replica_state::ReplicaState;
 
 /// How often the health is checked.
-const EVERY: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Services that need contact with the cluster. The empty name stands for the whole replica.
 const NEED_CLUSTER: [&str; 6] = [
@@ -42,7 +42,7 @@ pub(crate) async fn report(
     loop {
         tokio::select! {
             () = shutdown.cancelled() => break,
-            () = tokio::time::sleep(EVERY) => {}
+            () = tokio::time::sleep(CHECK_INTERVAL) => {}
         }
         let now = can_serve(replica);
         if now != fit {

@@ -90,7 +90,7 @@ impl Middleware {
         let code = status::code(response.headers());
         if code != Code::Ok {
             // Errors from tonic have no reason yet.
-            let default = Reason::of(code).as_str();
+            let default = Reason::from_code(code).as_str();
             let reason = response.headers_mut().entry(status::REASON);
             let reason = reason.or_insert(HeaderValue::from_static(default));
             if is_denied(code) {

@@ -68,7 +68,7 @@ impl Routes {
         let proxies = &self.server.middleware.bounds.trusted_proxies;
         if !proxies.is_empty()
             && let Some(peer) = credentials(&request).address
-            && let Some(client) = Forwarded::of(peer, request.headers(), proxies)
+            && let Some(client) = Forwarded::from_headers(peer, request.headers(), proxies)
         {
             request.extensions_mut().insert(client);
         }

@@ -26,7 +26,7 @@ impl CloudTool {
     }
 
     /// The tool that a command runs.
-    pub(crate) fn of(line: &CommandLine) -> Option<Self> {
+    pub(crate) fn run_by(line: &CommandLine) -> Option<Self> {
         let program = Path::new(line.command.first()?).file_name()?;
         [Self::Gcloud, Self::Az, Self::Aws]
             .into_iter()

@@ -122,7 +122,7 @@ pub(crate) async fn run(
         .map_err(NotRun::Unstarted)?;
     let (output, error_output) = (child.stdout.take(), child.stderr.take());
     // The process id stays valid until the exit status is collected.
-    let group = ProcessGroup::of(&child);
+    let group = ProcessGroup::led_by(&child);
     let reading = async {
         tokio::join!(
             bounded(output, OUTPUT_MAX),
@@ -151,7 +151,7 @@ pub(crate) async fn run(
 struct ProcessGroup(Option<Pid>);
 
 impl ProcessGroup {
-    fn of(child: &Child) -> Self {
+    fn led_by(child: &Child) -> Self {
         let id = child.id().and_then(|id| i32::try_from(id).ok());
         Self(id.and_then(Pid::from_raw))
     }

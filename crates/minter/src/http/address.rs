@@ -22,7 +22,7 @@ impl AddressRules {
         if self.networks.iter().any(|n| n.contains(ip)) || (self.loopback && ip.is_loopback()) {
             return Ok(());
         }
-        SpecialAddress::of(ip).map_or(Ok(()), |kind| Err(kind.into()))
+        SpecialAddress::classify(ip).map_or(Ok(()), |kind| Err(kind.into()))
     }
 }
 

@@ -15,7 +15,7 @@ use crate::http::transport::{IssuerRequest, IssuerResponse, NoAnswer, Transport}
 use crate::{ANSWER_MAX, Error};
 
 /// Timeout of one download.
-const TIME: Duration = Duration::from_secs(10);
+const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Downloads documents. Its limits are counted separately from those of mints.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ impl WebClient {
 
     /// Sends a request, within ten seconds. The response can have any status.
     pub(crate) async fn send(&self, outgoing: IssuerRequest) -> Result<IssuerResponse, String> {
-        let response = self.send_within(TIME, outgoing).await;
+        let response = self.send_within(DOWNLOAD_TIMEOUT, outgoing).await;
         response.map_err(|no| match no {
             NoAnswer::Refused(refused) => format!("the endpoint {}", refused.0),
             NoAnswer::Unsent { cause, .. } | NoAnswer::Lost { cause } => cause,

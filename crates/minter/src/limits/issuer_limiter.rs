@@ -58,7 +58,7 @@ impl IssuerLimiters {
     }
 
     /// The limiter of one issuer.
-    pub(crate) fn of(&self, authority: &str) -> Arc<IssuerLimiter> {
+    pub(crate) fn for_issuer(&self, authority: &str) -> Arc<IssuerLimiter> {
         let mut limiters = locked(&self.limiters);
         if limiters.len() >= ISSUERS_MAX && !limiters.contains_key(authority) {
             limiters.retain(|_, limiter| Arc::strong_count(limiter) > 1 || !limiter.is_quiet());
@@ -372,7 +372,7 @@ mod tests {
         let (running, most) = (AtomicUsize::new(0), AtomicUsize::new(0));
         let began = Instant::now();
         join_all((0..12).map(|_| async {
-            let pass = limiters.of("a").enter(LONG_WAIT).await.unwrap();
+            let pass = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
             let now = running.fetch_add(1, Ordering::SeqCst) + 1;
             most.fetch_max(now, Ordering::SeqCst);
             sleep(Duration::from_secs(1)).await;
@@ -388,11 +388,16 @@ mod tests {
     async fn a_request_during_a_probe_is_admitted_only_if_the_probe_succeeds() {
         for has_recovered in [true, false] {
             let limiters = limiters(|c| c.breaker_failures = 1);
-            limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
-            limiters.of("a").expedite();
-            let probe = limiters.of("a").enter(LONG_WAIT).await.unwrap();
+            limiters
+                .for_issuer("a")
+                .enter(LONG_WAIT)
+                .await
+                .unwrap()
+                .failed();
+            limiters.for_issuer("a").expedite();
+            let probe = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
 
-            let second = tokio::spawn(limiters.of("a").enter_after_probe(LONG_WAIT));
+            let second = tokio::spawn(limiters.for_issuer("a").enter_after_probe(LONG_WAIT));
             sleep(Duration::from_millis(300)).await;
             if has_recovered {
                 probe.succeeded();
@@ -410,19 +415,29 @@ mod tests {
         let polls = Arc::new(AtomicUsize::new(0));
         let waiting = [(); 3].map(|()| {
             let polls = Arc::clone(&polls);
-            let mut outage = Box::pin(limiters.of("a").outage());
+            let mut outage = Box::pin(limiters.for_issuer("a").outage());
             tokio::spawn(std::future::poll_fn(move |context| {
                 polls.fetch_add(1, Ordering::SeqCst);
                 outage.as_mut().poll(context)
             }))
         });
 
-        limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+        limiters
+            .for_issuer("a")
+            .enter(LONG_WAIT)
+            .await
+            .unwrap()
+            .failed();
         sleep(Duration::from_secs(60)).await;
         assert_eq!(polls.load(Ordering::SeqCst), waiting.len());
         assert!(!waiting.iter().any(|task| task.is_finished()));
 
-        limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+        limiters
+            .for_issuer("a")
+            .enter(LONG_WAIT)
+            .await
+            .unwrap()
+            .failed();
         sleep(Duration::from_millis(1)).await;
         assert!(waiting.iter().all(|task| task.is_finished()));
     }
@@ -430,9 +445,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slow_issuer_does_not_delay_another() {
         let limiters = limiters(|c| c.concurrency = 1);
-        let _slow = limiters.of("slow").enter(LONG_WAIT).await.unwrap();
+        let _slow = limiters.for_issuer("slow").enter(LONG_WAIT).await.unwrap();
         let began = Instant::now();
-        limiters.of("fast").enter(LONG_WAIT).await.unwrap();
+        limiters.for_issuer("fast").enter(LONG_WAIT).await.unwrap();
         assert_eq!(began.elapsed(), Duration::ZERO);
     }
 
@@ -444,7 +459,12 @@ mod tests {
         });
         let began = Instant::now();
         for _ in 0..30 {
-            limiters.of("a").enter(LONG_WAIT).await.unwrap().succeeded();
+            limiters
+                .for_issuer("a")
+                .enter(LONG_WAIT)
+                .await
+                .unwrap()
+                .succeeded();
         }
         // Ten requests at once, then ten per second.
         assert_eq!(began.elapsed().as_millis() / 100, 20);
@@ -452,7 +472,7 @@ mod tests {
 
     /// How long a mint waits behind 1,000 more urgent ones of workspace `a`, at an issuer that takes a second.
     async fn wait_behind(are_keep_alives: bool, workspace: &str, is_keep_alive: bool) -> Duration {
-        let limiter = limiters(|_| ()).of("issuer");
+        let limiter = limiters(|_| ()).for_issuer("issuer");
         let admit = |workspace: &str, is_keep_alive: bool, needed_by| {
             let (limiter, workspace) = (Arc::clone(&limiter), workspace.parse().unwrap());
             async move {
@@ -505,9 +525,9 @@ mod tests {
         let began = Instant::now();
         let later = async {
             sleep(Duration::from_millis(30)).await;
-            admissions(limiters.of("b"), 65, began).await
+            admissions(limiters.for_issuer("b"), 65, began).await
         };
-        let (mut a, mut b) = tokio::join!(admissions(limiters.of("a"), 65, began), later);
+        let (mut a, mut b) = tokio::join!(admissions(limiters.for_issuer("a"), 65, began), later);
         a.dedup();
         b.dedup();
         assert_eq!(a, [0, 100, 200, 300]);
@@ -519,7 +539,7 @@ mod tests {
         for per_minute in [1, 50, 70, 100, 130, 600, 6_000] {
             let limiters = limiters(|c| c.requests_per_minute = per_minute);
             let count = 10 * per_minute as usize + 1;
-            let times = admissions(limiters.of("a"), count, Instant::now()).await;
+            let times = admissions(limiters.for_issuer("a"), count, Instant::now()).await;
             // The burst is one second of requests.
             let last = times[count - 1];
             assert!((599_000..601_000).contains(&last), "{per_minute}: {last}");
@@ -529,10 +549,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_slot_beyond_the_tickets_end_is_not_waited_for() {
         let limiters = limiters(|c| c.requests_per_minute = 1);
-        limiters.of("a").enter(LONG_WAIT).await.unwrap().succeeded();
+        limiters
+            .for_issuer("a")
+            .enter(LONG_WAIT)
+            .await
+            .unwrap()
+            .succeeded();
         let began = Instant::now();
         let shut = limiters
-            .of("a")
+            .for_issuer("a")
             .enter(Duration::from_secs(5))
             .await
             .unwrap_err();
@@ -546,9 +571,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_turn_that_does_not_come_is_not_waited_for_any_longer() {
         let limiters = limiters(|c| c.concurrency = 1);
-        let _slow = limiters.of("a").enter(LONG_WAIT).await.unwrap();
+        let _slow = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
         let began = Instant::now();
-        let shut = limiters.of("a").enter(Duration::from_secs(5)).await;
+        let shut = limiters.for_issuer("a").enter(Duration::from_secs(5)).await;
         assert_eq!(shut.unwrap_err(), LimitError::Busy);
         assert_eq!(began.elapsed(), Duration::from_secs(5));
     }
@@ -557,26 +582,41 @@ mod tests {
     async fn an_issuer_that_is_down_is_left_alone_and_then_probed() {
         let limiters = limiters(|c| c.breaker_failures = 2);
         for _ in 0..2 {
-            limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+            limiters
+                .for_issuer("a")
+                .enter(LONG_WAIT)
+                .await
+                .unwrap()
+                .failed();
         }
-        let shut = limiters.of("a").enter(LONG_WAIT).await.unwrap_err();
+        let shut = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap_err();
         assert_eq!(shut, LimitError::Unavailable(Duration::from_secs(2)));
         sleep(Duration::from_secs(2)).await;
-        let probe = limiters.of("a").enter(LONG_WAIT).await.unwrap();
-        assert!(limiters.of("a").enter(LONG_WAIT).await.is_err());
+        let probe = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
+        assert!(limiters.for_issuer("a").enter(LONG_WAIT).await.is_err());
         drop(probe);
-        limiters.of("a").enter(LONG_WAIT).await.unwrap().succeeded();
-        limiters.of("a").enter(LONG_WAIT).await.unwrap();
+        limiters
+            .for_issuer("a")
+            .enter(LONG_WAIT)
+            .await
+            .unwrap()
+            .succeeded();
+        limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
     }
 
     #[tokio::test(start_paused = true)]
     async fn one_mint_tests_an_issuer_that_is_down_and_the_others_follow_when_it_is_back() {
         let limiters = limiters(|c| c.breaker_failures = 1);
-        limiters.of("a").enter(LONG_WAIT).await.unwrap().failed();
+        limiters
+            .for_issuer("a")
+            .enter(LONG_WAIT)
+            .await
+            .unwrap()
+            .failed();
         let tests = AtomicUsize::new(0);
         let began = Instant::now();
         join_all((0..100).map(|n| {
-            let (limiter, tests) = (limiters.of("a"), &tests);
+            let (limiter, tests) = (limiters.for_issuer("a"), &tests);
             async move {
                 let permit = limiter
                     .admit(Workspace::default_workspace(), UnixMs(100 - n))
@@ -598,23 +638,28 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_turn_comes_back_when_its_request_is_dropped() {
         let limiters = limiters(|c| c.concurrency = 1);
-        drop(limiters.of("a").enter(LONG_WAIT).await.unwrap());
-        let held = limiters.of("a").enter(LONG_WAIT).await.unwrap();
-        let limiter = limiters.of("a");
+        drop(limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap());
+        let held = limiters.for_issuer("a").enter(LONG_WAIT).await.unwrap();
+        let limiter = limiters.for_issuer("a");
         let waiting = tokio::time::timeout(Duration::from_secs(1), limiter.enter(LONG_WAIT));
         assert!(waiting.await.is_err());
         drop(held);
-        assert!(limiters.of("a").enter(LONG_WAIT).await.is_ok());
+        assert!(limiters.for_issuer("a").enter(LONG_WAIT).await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn quiet_issuers_are_forgotten_and_those_that_are_down_are_not() {
         let limiters = limiters(|c| c.breaker_failures = 1);
-        limiters.of("down").enter(LONG_WAIT).await.unwrap().failed();
+        limiters
+            .for_issuer("down")
+            .enter(LONG_WAIT)
+            .await
+            .unwrap()
+            .failed();
         for n in 0..2 * ISSUERS_MAX {
-            limiters.of(&format!("host-{n}"));
+            limiters.for_issuer(&format!("host-{n}"));
         }
         assert!(locked(&limiters.limiters).len() <= ISSUERS_MAX);
-        assert!(limiters.of("down").enter(LONG_WAIT).await.is_err());
+        assert!(limiters.for_issuer("down").enter(LONG_WAIT).await.is_err());
     }
 }

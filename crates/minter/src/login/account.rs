@@ -39,7 +39,7 @@ const NAMES: [&str; 9] = [
 ];
 
 /// The account in the ID token, in the answer's own fields, or in an access token that is a JWT.
-pub(crate) fn of(body: &[u8], redactor: &Redactor) -> Option<Account> {
+pub(crate) fn from_response(body: &[u8], redactor: &Redactor) -> Option<Account> {
     let answer: Value = serde_json::from_slice(body).ok()?;
     let tokens =
         ["access_token", "refresh_token"].map(|name| answer[name].as_str().map(Secret::from));
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn the_account_comes_from_the_id_token_or_the_answer_and_has_no_token() {
         let find = |answer: Value| {
-            of(
+            from_response(
                 answer.to_string().as_bytes(),
                 &Redactor::new([&Secret::from("the-secret")]),
             )

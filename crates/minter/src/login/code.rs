@@ -18,7 +18,7 @@ use super::{account, connection};
 use crate::context::Attempt;
 use crate::http::transport::IssuerResponse;
 use crate::oauth::client;
-use crate::oauth::exchange::{AUTHORIZATION_CODE, ExchangeRequest, ask, tokens_of};
+use crate::oauth::exchange::{AUTHORIZATION_CODE, ExchangeRequest, read_tokens, send_as_client};
 use crate::oauth::response::Tokens;
 use crate::oauth::sole_token;
 
@@ -101,8 +101,8 @@ async fn exchange(
     let began = SystemTime::now();
     let request = request(attempt, parameters).await?;
     let classifier = attempt.classifier(&request.redactor, request.proof);
-    let (answer, is_other) = ask(attempt, &classifier, &request).await?;
-    let tokens = tokens_of(attempt, &request, &answer, is_other).await?;
+    let (answer, secret_used) = send_as_client(attempt, &classifier, &request).await?;
+    let tokens = read_tokens(attempt, &request, &answer, secret_used).await?;
     let mut minted = tokens.renewing(REFRESH_TOKEN, &Secret::from(""));
     // The code is used up, so no failure from here on can be retried.
     let failed = |cause| Failure {
@@ -126,7 +126,7 @@ async fn exchange(
     minted.account = answer
         .body
         .as_ref()
-        .and_then(|body| account::of(body, &request.redactor));
+        .and_then(|body| account::from_response(body, &request.redactor));
     minted.settings = values.known;
     for wanted in &values.wanted {
         let found = found.get(&wanted.value.setting);
@@ -162,13 +162,15 @@ pub(super) async fn redeem(
             request.places = place.into();
         }
         let classifier = attempt.classifier(&request.redactor, request.proof);
-        let failure = match ask(attempt, &classifier, &request).await {
-            Ok((answer, is_other)) => match tokens_of(attempt, &request, &answer, is_other).await {
-                Ok(tokens) => return Ok((tokens, answer)),
-                // The issuer has used the code.
-                Err(failure) if answer.status.is_success() => return Err(explained(failure)),
-                Err(failure) => failure,
-            },
+        let failure = match send_as_client(attempt, &classifier, &request).await {
+            Ok((answer, secret_used)) => {
+                match read_tokens(attempt, &request, &answer, secret_used).await {
+                    Ok(tokens) => return Ok((tokens, answer)),
+                    // The issuer has used the code.
+                    Err(failure) if answer.status.is_success() => return Err(explained(failure)),
+                    Err(failure) => failure,
+                }
+            }
             Err(failure) => failure,
         };
         if !retries.after(&failure, &*attempt.deadline).await {

@@ -21,14 +21,14 @@ use crate::context::Attempt;
 use crate::http::form::EncodedForm;
 use crate::http::web::WebDeadline;
 use crate::minter::HttpMinter;
-use crate::oauth::exchange::{DEVICE_CODE, Proof, ask};
+use crate::oauth::exchange::{DEVICE_CODE, Proof, send_as_client};
 use crate::oauth::{client, response};
 use crate::strategy::google;
 
 /// The time between two polls if the issuer does not set it, and the amount by which `slow_down` extends it.
-const INTERVAL: Duration = Duration::from_secs(5);
+const DEFAULT_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The validity of a device code if the issuer does not set it.
-const LIFETIME: Duration = Duration::from_secs(600);
+const DEFAULT_CODE_LIFETIME: Duration = Duration::from_secs(600);
 /// The least pause after an error.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
 
@@ -95,7 +95,7 @@ impl Pace {
         let pause = match code {
             "authorization_pending" => self.interval,
             "slow_down" => {
-                self.interval += INTERVAL;
+                self.interval += DEFAULT_POLL_INTERVAL;
                 self.interval
             }
             "expired_token" => return Err(LoginError::Expired),
@@ -123,7 +123,7 @@ async fn begin(
         request.form.add(&name, value);
     }
     let classifier = attempt.classifier(&request.redactor, Proof::Static);
-    let (answer, _) = ask(attempt, &classifier, &request).await?;
+    let (answer, _) = send_as_client(attempt, &classifier, &request).await?;
     response::json(&answer).map_err(|why| classifier.answer(&answer, why))
 }
 
@@ -151,9 +151,9 @@ impl HttpMinter {
             page: plain(&device.verification_uri),
             user_code: plain(&device.user_code),
             page_with_code: device.verification_uri_complete.as_deref().map(plain),
-            expires_in: seconds(&device.expires_in).unwrap_or(LIFETIME),
+            expires_in: seconds(&device.expires_in).unwrap_or(DEFAULT_CODE_LIFETIME),
             code: Secret::from(device.device_code.as_str()),
-            interval: seconds(&device.interval).unwrap_or(INTERVAL),
+            interval: seconds(&device.interval).unwrap_or(DEFAULT_POLL_INTERVAL),
             wanted: request.rules.connection.clone(),
         })
     }
@@ -188,7 +188,7 @@ impl HttpMinter {
             let mut request = client::request(&attempt, DEVICE_CODE).await?;
             request.add_secret("device_code", login.code.expose());
             let classifier = attempt.classifier(&request.redactor, Proof::Static);
-            let (code, failure) = match ask(&attempt, &classifier, &request).await {
+            let (code, failure) = match send_as_client(&attempt, &classifier, &request).await {
                 Err(failure) => (String::new(), failure),
                 Ok((answer, _)) => match response::read(&answer, request.places.clone()) {
                     Err(why) => (classifier.code(&answer), classifier.answer(&answer, why)),

@@ -93,7 +93,7 @@ impl AssertionSigner {
     }
 
     /// The signer with the material of these names: key, key id and algorithm.
-    pub(crate) fn of(
+    pub(crate) fn from_material(
         material: &Material<'_>,
         [key, id, algorithm]: [&str; 3],
     ) -> Result<Self, FieldError> {

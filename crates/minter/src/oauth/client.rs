@@ -457,7 +457,7 @@ fn header(id: &str, secret: &Secret, redactor: &mut Redactor) -> HeaderValue {
 
 /// The signer of client assertions. The error names the wrong field.
 fn signer(material: &Material<'_>) -> Result<AssertionSigner, FieldError> {
-    let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM])?;
+    let signer = AssertionSigner::from_material(material, [KEY, KEY_ID, ALGORITHM])?;
     match material.get(CERTIFICATE) {
         Some(certificate) => signer
             .certificate(certificate)

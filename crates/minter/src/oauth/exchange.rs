@@ -82,22 +82,30 @@ pub(crate) struct RequestAuth {
     pub(crate) authorization: Option<HeaderValue>,
 }
 
+/// Which of a client's two secrets a request was sent with.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ClientSecret {
+    /// The one that has worked last.
+    Usual,
+    Other,
+}
+
 /// Sends a token request and reads the tokens in the response.
 pub(crate) async fn exchange(
     attempt: &Attempt<'_>,
     request: ExchangeRequest,
 ) -> Result<Tokens, Failure> {
     let classifier = attempt.classifier(&request.redactor, request.proof);
-    let (answer, is_other) = ask(attempt, &classifier, &request).await?;
-    tokens_of(attempt, &request, &answer, is_other).await
+    let (answer, secret_used) = send_as_client(attempt, &classifier, &request).await?;
+    read_tokens(attempt, &request, &answer, secret_used).await
 }
 
-/// Reads the tokens in the response to a request. `is_other` is the result of [`ask`].
-pub(crate) async fn tokens_of(
+/// Reads the tokens in the response to a request. `secret_used` is the result of [`send_as_client`].
+pub(crate) async fn read_tokens(
     attempt: &Attempt<'_>,
     request: &ExchangeRequest,
     answer: &IssuerResponse,
-    is_other: bool,
+    secret_used: ClientSecret,
 ) -> Result<Tokens, Failure> {
     let classifier = attempt.classifier(&request.redactor, request.proof);
     let mut tokens = match response::read(answer, request.places.clone()) {
@@ -126,21 +134,21 @@ pub(crate) async fn tokens_of(
     for scope in tokens.minted.scopes.iter_mut().flatten() {
         *scope = request.redactor.clean(scope);
     }
-    if is_other {
+    if secret_used == ClientSecret::Other {
         let in_use = client::in_use(&attempt.material);
         tokens.minted.new_material.extend([in_use]);
     }
     Ok(tokens)
 }
 
-/// Sends a request and returns the response, and whether the second client secret was used. The second
+/// Sends a request and returns the response, and the client secret that it was sent with. The other
 /// secret is tried once, after a complete response that rejects the client. An issuer authenticates the
 /// client before it uses the grant, so the grant is still valid then.
-pub(crate) async fn ask(
+pub(crate) async fn send_as_client(
     attempt: &Attempt<'_>,
     classifier: &ErrorClassifier<'_>,
     request: &ExchangeRequest,
-) -> Result<(IssuerResponse, bool), Failure> {
+) -> Result<(IssuerResponse, ClientSecret), Failure> {
     let url = request.url.as_str();
     let outgoing = |client: &RequestAuth| {
         let form = request.form.with(&client.form);
@@ -159,9 +167,9 @@ pub(crate) async fn ask(
     match &request.other_client {
         Some(other) if classifier.refuses_client(&answer) => {
             let answer = send(attempt, classifier, outgoing(other)).await?;
-            Ok((answer, true))
+            Ok((answer, ClientSecret::Other))
         }
-        _ => Ok((answer, false)),
+        _ => Ok((answer, ClientSecret::Usual)),
     }
 }
 
@@ -178,7 +186,10 @@ pub(crate) async fn send(
     let sent = transport.send(&attempt.deadline, outgoing).await;
     let answer = sent.map_err(|no| classifier.no_answer(no))?;
     if classifier.proof == Proof::Timestamped && answer.status.is_client_error() {
-        attempt.context.skews.learn(&url, Skew::of(&answer));
+        attempt
+            .context
+            .skews
+            .learn(&url, Skew::from_response(&answer));
     }
     Ok(answer)
 }

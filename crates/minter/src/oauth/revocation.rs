@@ -102,7 +102,11 @@ pub(crate) async fn request(
     let classifier = attempt.classifier(&request.redactor, request.proof);
     let answer = match bare {
         Some(bare) => exchange::send(attempt, &classifier, bare).await?,
-        None => exchange::ask(attempt, &classifier, &request).await?.0,
+        None => {
+            exchange::send_as_client(attempt, &classifier, &request)
+                .await?
+                .0
+        }
     };
     // Slack and Zoho refuse with status 200.
     let body = answer

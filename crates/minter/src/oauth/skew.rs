@@ -35,7 +35,7 @@ pub enum Skew {
 
 impl Skew {
     /// The difference according to the `Date` header, if it is large enough to matter.
-    pub fn of(answer: &IssuerResponse) -> Option<Self> {
+    pub fn from_response(answer: &IssuerResponse) -> Option<Self> {
         let (ours, theirs) = (answer.received_at, answer.date()?);
         let skew = match ours.duration_since(theirs) {
             Ok(ahead) => Self::Ahead(ahead),

@@ -99,7 +99,8 @@ impl Facts {
                 }
             }
 
-            grace = GraceWindow::of(state, refresh).map(|window| (window, last_resort));
+            grace =
+                GraceWindow::after_lost_mint(state, refresh).map(|window| (window, last_resort));
         }
 
         Self {

@@ -61,11 +61,11 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
-    fn good() -> Tale {
-        Tale::begin()
+    fn good() -> HistoryBuilder {
+        HistoryBuilder::begin()
             .configured("p", "c")
             .mint((10, 20), "c", ("r0", "r1"))
             .mint((30, 40), "c", ("r1", "r2"))
@@ -83,22 +83,22 @@ mod tests {
     #[test]
     fn a_request_without_a_ticket_is_found() {
         let refused = |r: &mut evermint_issuer::Record| r.status = Some(400);
-        let tale = good()
+        let builder = good()
             .request((70, 75), "c", refused)
             .request((80, 85), "c", refused)
             .whole_trail();
-        tale.is_bad(check, "4 requests under 3 tickets");
+        builder.is_bad(check, "4 requests under 3 tickets");
     }
 
     #[test]
     fn a_commit_without_a_mint_is_found() {
-        let tale = good().audited("p", "d", (80, 90), "committed", 3);
-        tale.whole_trail().is_bad(check, "3 commits of 2 mints");
+        let builder = good().audited("p", "d", (80, 90), "committed", 3);
+        builder.whole_trail().is_bad(check, "3 commits of 2 mints");
     }
 
     #[test]
     fn a_trail_that_lacks_its_beginning_is_not_checked() {
-        let tale = good().audited("p", "d", (80, 90), "committed", 3);
-        tale.is_good(check);
+        let builder = good().audited("p", "d", (80, 90), "committed", 3);
+        builder.is_good(check);
     }
 }

@@ -62,18 +62,18 @@ fn was_up(seen: &Seen<'_>, place: Place, from: Nanos, to: Nanos) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
     use crate::history::ReadMode;
 
-    fn started() -> Tale {
-        (0..3).fold(Tale::begin(), |tale, replica| {
-            tale.note(1, Event::ReplicaStarts { replica, pid: 7 })
+    fn started() -> HistoryBuilder {
+        (0..3).fold(HistoryBuilder::begin(), |builder, replica| {
+            builder.note(1, Event::ReplicaStarts { replica, pid: 7 })
         })
     }
 
-    fn fails(tale: Tale, asked: u64, at: u64) -> Tale {
-        tale.note(
+    fn fails(builder: HistoryBuilder, asked: u64, at: u64) -> HistoryBuilder {
+        builder.note(
             at,
             Event::ReadFailed {
                 sandbox: "s".to_owned(),
@@ -85,8 +85,8 @@ mod tests {
         )
     }
 
-    fn ends(tale: Tale, at: u64, replica: Place) -> Tale {
-        tale.note(
+    fn ends(builder: HistoryBuilder, at: u64, replica: Place) -> HistoryBuilder {
+        builder.note(
             at,
             Event::ReplicaEnds {
                 replica,
@@ -98,8 +98,8 @@ mod tests {
 
     #[test]
     fn a_read_that_fails_while_a_majority_is_up_is_found() {
-        let tale = ends(started(), 19_000, 2);
-        fails(tale, 20_000, 25_000).is_bad(check, "while [0, 1] were up");
+        let builder = ends(started(), 19_000, 2);
+        fails(builder, 20_000, 25_000).is_bad(check, "while [0, 1] were up");
     }
 
     #[test]

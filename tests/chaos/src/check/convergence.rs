@@ -44,12 +44,12 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
-    fn ends(tale: Tale, replica: Place, position: u64, hash: &str) -> Tale {
+    fn ends(builder: HistoryBuilder, replica: Place, position: u64, hash: &str) -> HistoryBuilder {
         let state_hash = hash.to_owned();
-        tale.note(
+        builder.note(
             100,
             Event::FinalState {
                 replica,
@@ -59,8 +59,8 @@ mod tests {
         )
     }
 
-    fn two() -> Tale {
-        ends(ends(Tale::begin(), 0, 9, "h"), 1, 9, "h")
+    fn two() -> HistoryBuilder {
+        ends(ends(HistoryBuilder::begin(), 0, 9, "h"), 1, 9, "h")
     }
 
     #[test]

@@ -134,11 +134,11 @@ fn taken_away<'a>(seen: &Seen<'a>) -> BTreeMap<(Option<&'a str>, &'a str), Nanos
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::{Tale, served};
+    use super::super::history_builder::{HistoryBuilder, served};
     use super::*;
 
-    fn good() -> Tale {
-        Tale::begin()
+    fn good() -> HistoryBuilder {
+        HistoryBuilder::begin()
             .mint((100, 110), "c", ("r0", "r1"))
             .read("a", (200, 201), 0, (0, 1), 0, vec![token()])
             .read("a", (45_900, 45_901), 0, (1, 1), 0, vec![token()])
@@ -162,7 +162,9 @@ mod tests {
 
     #[test]
     fn a_value_that_is_served_past_its_end_is_found() {
-        let late = |tale: Tale| tale.read("a", (46_200, 46_201), 1, (1, 1), 0, vec![token()]);
+        let late = |builder: HistoryBuilder| {
+            builder.read("a", (46_200, 46_201), 1, (1, 1), 0, vec![token()])
+        };
         late(good()).is_bad(check, "was served 1100 ms after its expiry");
         let wrong = |from, to| good().fault((from, to), "clock", "step back", &[0]);
         late(wrong(10, 37_000)).is_good(check);
@@ -185,10 +187,10 @@ mod tests {
     fn a_replica_in_contact_knows_at_once_what_was_taken_away() {
         let detached = good().ok((46_000, 46_010), detach());
         let read = |asked, staleness| {
-            let tale = detached.clone();
+            let builder = detached.clone();
             // Use a separate token, so that only the detachment counts.
             let other = vec![served("p", 2, "other")];
-            tale.read("a", (asked, asked + 1), 1, (1, 1), staleness, other)
+            builder.read("a", (asked, asked + 1), 1, (1, 1), staleness, other)
         };
         read(46_400, 0).is_good(check);
         read(46_600, 0).is_bad(check, "after it was revoked");
@@ -202,10 +204,10 @@ mod tests {
             sandbox: "s".to_owned(),
             provider: "p".to_owned(),
         };
-        let tale = good()
+        let builder = good()
             .ok((46_000, 46_010), detach())
             .unknown(46_020, attach);
-        let tale = tale.read(
+        let builder = builder.read(
             "a",
             (60_000, 60_001),
             1,
@@ -213,7 +215,7 @@ mod tests {
             0,
             vec![served("p", 2, "o")],
         );
-        tale.is_good(check);
+        builder.is_good(check);
     }
 
     #[test]
@@ -221,8 +223,8 @@ mod tests {
         let delete = Call::DeleteProvider {
             provider: "p".to_owned(),
         };
-        let tale = good().ok((46_000, 46_010), delete);
-        let tale = tale.read(
+        let builder = good().ok((46_000, 46_010), delete);
+        let builder = builder.read(
             "a",
             (60_000, 60_001),
             1,
@@ -230,6 +232,6 @@ mod tests {
             0,
             vec![served("p", 2, "o")],
         );
-        tale.is_bad(check, "after it was revoked");
+        builder.is_bad(check, "after it was revoked");
     }
 }

@@ -11,7 +11,7 @@ use super::seen::{Made, Seen};
 use crate::history::{Call, Event};
 
 /// The operator that creates new grants for credentials that have lost theirs.
-const CARER: &str = "carer";
+const REAUTHORIZER: &str = "reauthorizer";
 
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
     let mut violations = replaced(seen);
@@ -74,8 +74,12 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 /// Finds grants that were replaced although none of their mints was in doubt.
 fn replaced(seen: &Seen<'_>) -> Vec<Violation> {
-    let mut by_client: BTreeMap<&str, Vec<&Made<'_>>> = BTreeMap::new();
-    for made in seen.calls.iter().filter(|made| made.caller.contains(CARER)) {
+    let mut by_client: BTreeMap<&str, Vec<&OperatorCall<'_>>> = BTreeMap::new();
+    for made in seen
+        .calls
+        .iter()
+        .filter(|made| made.caller.contains(REAUTHORIZER))
+    {
         if let Call::ConfigureRefresh { client, .. } = made.what
             && made.acknowledged().is_some()
         {
@@ -105,44 +109,47 @@ fn replaced(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
     use crate::history::Issuer;
 
-    fn ends(tale: Tale, verdict: &str, lost: bool, alive: bool) -> Tale {
-        tale.note(
-            100,
-            Event::FinalCredential {
-                provider: "p".to_owned(),
-                key: "K".to_owned(),
-                client: "c".to_owned(),
-                generation: 3,
-                attempt: 4,
-                verdict: verdict.to_owned(),
-                cause: "why".to_owned(),
-                lost,
-            },
-        )
-        .note(
-            100,
-            Event::FinalFamily {
-                issuer: Issuer::Strict,
-                client: "c".to_owned(),
-                grant: "g".to_owned(),
-                generation: 3,
-                forks: 0,
-                reuse_detected: 0,
-                alive,
-            },
-        )
+    fn ends(builder: HistoryBuilder, verdict: &str, lost: bool, alive: bool) -> HistoryBuilder {
+        builder
+            .note(
+                100,
+                Event::FinalCredential {
+                    provider: "p".to_owned(),
+                    key: "K".to_owned(),
+                    client: "c".to_owned(),
+                    generation: 3,
+                    attempt: 4,
+                    verdict: verdict.to_owned(),
+                    cause: "why".to_owned(),
+                    lost,
+                },
+            )
+            .note(
+                100,
+                Event::FinalFamily {
+                    issuer: Issuer::Strict,
+                    client: "c".to_owned(),
+                    grant: "g".to_owned(),
+                    generation: 3,
+                    forks: 0,
+                    reuse_detected: 0,
+                    alive,
+                },
+            )
     }
 
-    fn calm() -> Tale {
-        let tale = Tale::begin().configured("p", "c");
-        tale.audited("p", "t", (1, 2), "committed", 1).whole_trail()
+    fn calm() -> HistoryBuilder {
+        let builder = HistoryBuilder::begin().configured("p", "c");
+        builder
+            .audited("p", "t", (1, 2), "committed", 1)
+            .whole_trail()
     }
 
-    fn doubtful() -> Tale {
+    fn doubtful() -> HistoryBuilder {
         calm().audited("p", "u", (3, 4), "in_doubt", 0)
     }
 
@@ -170,7 +177,7 @@ mod tests {
             key: "K".to_owned(),
             client: "c".to_owned(),
         };
-        let cared = |tale: Tale| tale.ok_by("carer", (50, 51), replace());
+        let cared = |builder: HistoryBuilder| builder.ok_by("reauthorizer", (50, 51), replace());
         cared(doubtful()).is_good(check);
         cared(calm()).is_bad(check, "1 grants had to be replaced");
         calm().ok((50, 51), replace()).is_good(check);

@@ -55,31 +55,31 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
-    fn cut() -> Tale {
-        Tale::begin().fault((1_000, 60_000), "network", "isolate", &[2])
+    fn cut() -> HistoryBuilder {
+        HistoryBuilder::begin().fault((1_000, 60_000), "network", "isolate", &[2])
     }
 
     #[test]
     fn a_replica_may_serve_as_long_as_it_is_allowed() {
-        let tale = cut()
+        let builder = cut()
             .read("a", (20_000, 20_001), 2, (0, 1), 19_000, vec![])
             .read("a", (40_000, 40_001), 1, (1, 1), 0, vec![])
             .read("a", (70_000, 70_001), 2, (1, 1), 0, vec![]);
-        tale.is_good(check);
+        builder.is_good(check);
     }
 
     #[test]
     fn a_replica_that_says_itself_that_it_is_too_old_is_found() {
-        let tale = cut().read("a", (70_000, 70_001), 2, (0, 1), 20_001, vec![]);
-        tale.is_bad(check, "stale for 20001 ms");
+        let builder = cut().read("a", (70_000, 70_001), 2, (0, 1), 20_001, vec![]);
+        builder.is_bad(check, "stale for 20001 ms");
     }
 
     #[test]
     fn a_replica_that_was_cut_off_for_longer_is_found_whatever_it_says() {
-        let tale = cut().read("a", (23_500, 23_501), 2, (0, 1), 0, vec![]);
-        tale.is_bad(check, "22500 ms after it was isolated");
+        let builder = cut().read("a", (23_500, 23_501), 2, (0, 1), 0, vec![]);
+        builder.is_bad(check, "22500 ms after it was isolated");
     }
 }

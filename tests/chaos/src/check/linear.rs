@@ -46,7 +46,7 @@ impl Specification for Register {
 }
 
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
-    let mut registers: BTreeMap<&str, Vec<&Made<'_>>> = BTreeMap::new();
+    let mut registers: BTreeMap<&str, Vec<&OperatorCall<'_>>> = BTreeMap::new();
     for made in &seen.calls {
         let (Call::WriteRegister { register, .. } | Call::ReadRegister { register }) = made.what
         else {
@@ -69,7 +69,7 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
         .collect()
 }
 
-fn is_linearizable(calls: &[&Made<'_>]) -> bool {
+fn is_linearizable(calls: &[&OperatorCall<'_>]) -> bool {
     // All events; at the same time, calls come before responses, so that they overlap.
     let mut events: Vec<(Nanos, bool, usize, Op)> = Vec::new();
     for (n, made) in calls.iter().take(CALLS_MAX).enumerate() {
@@ -106,7 +106,7 @@ fn is_linearizable(calls: &[&Made<'_>]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
     fn write(value: u64) -> Call {
@@ -126,8 +126,8 @@ mod tests {
         Answer::Value { value, position: 1 }
     }
 
-    fn good() -> Tale {
-        Tale::begin()
+    fn good() -> HistoryBuilder {
+        HistoryBuilder::begin()
             .answered((1, 2), read(), value(None))
             .ok((3, 4), write(1))
             .answered((5, 6), read(), value(Some(1)))
@@ -143,26 +143,26 @@ mod tests {
 
     #[test]
     fn a_stale_read_is_found() {
-        let tale = good().answered((21, 22), read(), value(Some(1)));
-        tale.is_bad(check, "not linearizable");
+        let builder = good().answered((21, 22), read(), value(Some(1)));
+        builder.is_bad(check, "not linearizable");
     }
 
     #[test]
     fn a_read_that_goes_back_while_a_write_is_under_way_is_found() {
-        let tale = good().answered((12, 13), read(), value(Some(1)));
-        tale.is_bad(check, "not linearizable");
+        let builder = good().answered((12, 13), read(), value(Some(1)));
+        builder.is_bad(check, "not linearizable");
     }
 
     #[test]
     fn a_read_of_nothing_after_a_write_is_found() {
-        let tale = good().answered((21, 22), read(), value(None));
-        tale.is_bad(check, "not linearizable");
+        let builder = good().answered((21, 22), read(), value(None));
+        builder.is_bad(check, "not linearizable");
     }
 
     #[test]
     fn an_unknown_write_may_show_late_or_never_but_not_come_and_go() {
-        let tale = good().unknown(21, write(3));
-        let late = tale.answered((30, 31), read(), value(Some(2))).answered(
+        let builder = good().unknown(21, write(3));
+        let late = builder.answered((30, 31), read(), value(Some(2))).answered(
             (40, 41),
             read(),
             value(Some(3)),
@@ -174,9 +174,9 @@ mod tests {
 
     #[test]
     fn a_refused_write_must_never_show() {
-        let tale = good().refused((21, 22), write(3));
-        tale.is_good(check);
-        let shown = tale.answered((30, 31), read(), value(Some(3)));
+        let builder = good().refused((21, 22), write(3));
+        builder.is_good(check);
+        let shown = builder.answered((30, 31), read(), value(Some(3)));
         shown.is_bad(check, "not linearizable");
     }
 }

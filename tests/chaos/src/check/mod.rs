@@ -19,14 +19,16 @@
 //! | G9 | `secrets` | planted secrets, panics, and processes that ended without a fault |
 //! | G10 | `audit` | the audit trail explains each successful request at the issuer |
 //! | | `users` | the newest event about each user against the connection; grants of disconnected users |
-//! | | `bite` | every fault took effect |
+//! | | `fault_effects` | every fault took effect |
 
 mod audit;
 mod availability;
-mod bite;
 mod convergence;
 mod expiry;
+mod fault_effects;
 mod grants;
+#[cfg(test)]
+mod history_builder;
 mod isolation;
 mod linear;
 mod order;
@@ -37,8 +39,6 @@ mod secrets;
 mod seen;
 mod storms;
 mod survival;
-#[cfg(test)]
-mod tale;
 mod tickets;
 mod users;
 
@@ -88,12 +88,12 @@ const CHECKS: [Check; 17] = [
     secrets::check,
     audit::check,
     users::check,
-    bite::check,
+    fault_effects::check,
 ];
 
 /// Returns all violations in this history, ordered by time.
 pub fn check(history: &[Line]) -> Vec<Violation> {
-    let seen = Seen::of(history);
+    let seen = Seen::index(history);
     let mut violations: Vec<_> = CHECKS.iter().flat_map(|check| check(&seen)).collect();
     violations.sort_by_key(|violation| violation.at);
     violations

@@ -63,11 +63,11 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::{Tale, served};
+    use super::super::history_builder::{HistoryBuilder, served};
     use super::*;
 
-    fn good() -> Tale {
-        Tale::begin()
+    fn good() -> HistoryBuilder {
+        HistoryBuilder::begin()
             .read("a", (10, 11), 0, (3, 5), 0, vec![served("p", 1, "t1")])
             .read("a", (12, 13), 1, (5, 5), 0, vec![served("p", 1, "t1")])
             .read("b", (12, 13), 2, (3, 4), 0, vec![served("p", 1, "t1")])
@@ -81,20 +81,20 @@ mod tests {
 
     #[test]
     fn a_bundle_older_than_one_that_was_seen_is_found() {
-        let tale = good().read("a", (16, 17), 0, (9, 8), 0, vec![]);
-        tale.is_bad(check, "bundle 8 after 9");
+        let builder = good().read("a", (16, 17), 0, (9, 8), 0, vec![]);
+        builder.is_bad(check, "bundle 8 after 9");
     }
 
     #[test]
     fn a_value_older_than_one_that_was_seen_is_found() {
         let older = vec![served("p", 1, "t1")];
-        let tale = good().read("a", (16, 17), 0, (9, 9), 0, older);
-        tale.is_bad(check, "p K generation 1 after 2");
+        let builder = good().read("a", (16, 17), 0, (9, 9), 0, older);
+        builder.is_bad(check, "p K generation 1 after 2");
     }
 
     #[test]
     fn a_bundle_older_than_what_a_new_reader_asked_for_is_found() {
-        let tale = good().read("c", (16, 17), 0, (9, 8), 0, vec![]);
-        tale.is_bad(check, "bundle 8 after 9");
+        let builder = good().read("c", (16, 17), 0, (9, 8), 0, vec![]);
+        builder.is_bad(check, "bundle 8 after 9");
     }
 }

@@ -31,25 +31,25 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
     use crate::history::Progress;
 
-    fn tale(slowest_write_ms: u64, owned_shards_ms: u64, expired: &[&str]) -> Tale {
+    fn builder(slowest_write_ms: u64, owned_shards_ms: u64, expired: &[&str]) -> HistoryBuilder {
         let progress = Progress {
             name: "a disk hangs".to_owned(),
             slowest_write_ms,
             owned_shards_ms,
             expired: expired.iter().map(|name| (*name).to_owned()).collect(),
         };
-        Tale::begin().note(60_000, Event::Progress(progress))
+        HistoryBuilder::begin().note(60_000, Event::Progress(progress))
     }
 
     #[test]
     fn each_lack_of_progress_is_found() {
-        tale(10_000, 10_000, &[]).is_good(check);
-        tale(10_001, 0, &[]).is_bad(check, "a write waited");
-        tale(0, 10_001, &[]).is_bad(check, "owned shards");
-        tale(0, 0, &["crm"]).is_bad(check, "tokens expired");
+        builder(10_000, 10_000, &[]).is_good(check);
+        builder(10_001, 0, &[]).is_bad(check, "a write waited");
+        builder(0, 10_001, &[]).is_bad(check, "owned shards");
+        builder(0, 0, &["crm"]).is_bad(check, "tokens expired");
     }
 }

@@ -58,29 +58,29 @@ fn has_leader(seen: &Seen<'_>, at: Nanos) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
     use crate::history::{Call, ReadMode};
 
-    fn leads(tale: Tale, at: u64, replica: Option<usize>) -> Tale {
-        tale.note(at, Event::Leads { replica, term: 3 })
+    fn leads(builder: HistoryBuilder, at: u64, replica: Option<usize>) -> HistoryBuilder {
+        builder.note(at, Event::Leads { replica, term: 3 })
     }
 
-    fn write(tale: Tale, at: u64) -> Tale {
+    fn write(builder: HistoryBuilder, at: u64) -> HistoryBuilder {
         let what = Call::UpdateProvider {
             provider: "p".to_owned(),
             n: at,
         };
-        tale.ok((at, at + 1), what)
+        builder.ok((at, at + 1), what)
     }
 
-    fn mint(tale: Tale, at: u64) -> Tale {
-        tale.mint((at, at + 1), "c", ("r0", "r1"))
+    fn mint(builder: HistoryBuilder, at: u64) -> HistoryBuilder {
+        builder.mint((at, at + 1), "c", ("r0", "r1"))
     }
 
-    fn healed() -> Tale {
-        let tale = leads(Tale::begin(), 10, Some(0));
-        leads(mint(write(tale, 20), 30), 40, None).phase(100, Phase::Healed)
+    fn healed() -> HistoryBuilder {
+        let builder = leads(HistoryBuilder::begin(), 10, Some(0));
+        leads(mint(write(builder, 20), 30), 40, None).phase(100, Phase::Healed)
     }
 
     #[test]
@@ -118,6 +118,6 @@ mod tests {
 
     #[test]
     fn a_run_that_was_never_healed_is_not_checked() {
-        Tale::begin().is_good(check);
+        HistoryBuilder::begin().is_good(check);
     }
 }

@@ -144,11 +144,11 @@ fn rotations(seen: &Seen<'_>, client: &str, from: Nanos, to: Nanos) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::{Tale, served};
+    use super::super::history_builder::{HistoryBuilder, served};
     use super::*;
 
-    fn good() -> Tale {
-        Tale::begin()
+    fn good() -> HistoryBuilder {
+        HistoryBuilder::begin()
             .configured("p", "c")
             .mint((10, 20), "c", ("r0", "r1"))
             .mint((20, 30), "c", ("r1", "r2"))
@@ -163,14 +163,15 @@ mod tests {
 
     #[test]
     fn overlapping_requests_of_one_client_are_found() {
-        let tale = good().mint((29, 40), "c", ("r2", "r3"));
-        tale.is_bad(check, "arrived while 2 was open");
+        let builder = good().mint((29, 40), "c", ("r2", "r3"));
+        builder.is_bad(check, "arrived while 2 was open");
     }
 
     #[test]
     fn a_process_that_stands_still_cannot_hang_up() {
-        let late = |tale: Tale| {
-            tale.mint((100, 9_000), "c", ("r2", "r3"))
+        let late = |builder: HistoryBuilder| {
+            builder
+                .mint((100, 9_000), "c", ("r2", "r3"))
                 .mint((8_000, 8_100), "c", ("r3", "r4"))
         };
         let paused = good().fault((200, 8_500), "process", "pause", &[0]);
@@ -183,19 +184,19 @@ mod tests {
 
     #[test]
     fn a_rotated_token_that_is_shown_again_is_found() {
-        let tale = good().mint((40, 50), "c", ("r1", "r3"));
-        tale.is_bad(check, "presented a rotated token again");
+        let builder = good().mint((40, 50), "c", ("r1", "r3"));
+        builder.is_bad(check, "presented a rotated token again");
     }
 
     #[test]
     fn each_doubt_allows_one_more_try() {
-        let tale =
+        let builder =
             good()
                 .audited("p", "t", (20, 30), "in_doubt", 0)
                 .mint((40, 50), "c", ("r1", "r3"));
-        tale.is_good(check);
-        let tale = tale.mint((60, 70), "c", ("r1", "r4"));
-        tale.is_bad(check, "no mint in doubt explains it");
+        builder.is_good(check);
+        let builder = builder.mint((60, 70), "c", ("r1", "r4"));
+        builder.is_bad(check, "no mint in doubt explains it");
         let of_another_ticket = good()
             .audited("p", "t", (9_000, 9_010), "in_doubt", 0)
             .mint((10_000, 10_010), "c", ("r1", "r3"));
@@ -205,46 +206,48 @@ mod tests {
     #[test]
     fn a_doubt_belongs_to_one_generation_also_while_clocks_are_wrong() {
         let read = vec![served("p", 1, "access-r1"), served("p", 2, "access-r2")];
-        let tale = good()
+        let builder = good()
             .fault((5, 8), "clock", "step ahead", &[0])
             .read("a", (32, 33), 0, (0, 1), 0, read)
             .mint((10_000, 10_010), "c", ("r1", "r3"))
             .audited("p", "a", (10, 20), "committed", 1);
-        let doubt = |tale: Tale| tale.audited("p", "t", (70_000, 70_010), "in_doubt", 0);
-        let second = |tale: Tale| tale.audited("p", "b", (80_000, 80_010), "committed", 2);
-        second(doubt(tale.clone())).is_good(check);
-        doubt(second(tale)).is_bad(check, "no mint in doubt explains it");
+        let doubt =
+            |builder: HistoryBuilder| builder.audited("p", "t", (70_000, 70_010), "in_doubt", 0);
+        let second =
+            |builder: HistoryBuilder| builder.audited("p", "b", (80_000, 80_010), "committed", 2);
+        second(doubt(builder.clone())).is_good(check);
+        doubt(second(builder)).is_bad(check, "no mint in doubt explains it");
     }
 
     #[test]
     fn a_doubt_of_a_provider_that_was_deleted_since_counts() {
-        let tale =
+        let builder =
             good()
                 .audited("", "t", (20, 30), "in_doubt", 0)
                 .mint((40, 50), "c", ("r1", "r3"));
-        tale.is_good(check);
+        builder.is_good(check);
     }
 
     #[test]
     fn a_try_that_was_turned_away_unread_is_followed_by_another() {
-        let busy = |tale: Tale, at| {
-            tale.request((at, at + 1), "c", |r| {
+        let busy = |builder: HistoryBuilder, at| {
+            builder.request((at, at + 1), "c", |r| {
                 r.presented = Some("r1".to_owned());
                 r.status = Some(429);
                 r.fault = Some("status".to_owned());
             })
         };
-        let tale = good().audited("p", "t", (20, 30), "in_doubt", 0);
-        let tale = busy(busy(tale, 40), 50).mint((60, 70), "c", ("r1", "r3"));
-        tale.is_good(check);
-        let tale = tale.mint((80, 90), "c", ("r1", "r4"));
-        tale.is_bad(check, "no mint in doubt explains it");
+        let builder = good().audited("p", "t", (20, 30), "in_doubt", 0);
+        let builder = busy(busy(builder, 40), 50).mint((60, 70), "c", ("r1", "r3"));
+        builder.is_good(check);
+        let builder = builder.mint((80, 90), "c", ("r1", "r4"));
+        builder.is_bad(check, "no mint in doubt explains it");
     }
 
     #[test]
     fn a_revoked_grant_is_tried_once_more_for_each_request() {
-        let invalid = |tale: Tale, at| {
-            tale.request((at, at + 1), "c", |r| {
+        let invalid = |builder: HistoryBuilder, at| {
+            builder.request((at, at + 1), "c", |r| {
                 r.presented = Some("r1".to_owned());
                 r.status = Some(400);
                 r.error = Some("invalid_grant".to_owned());
@@ -254,19 +257,19 @@ mod tests {
             provider: "p".to_owned(),
             key: "K".to_owned(),
         };
-        let tale = good().audited("p", "t", (20, 30), "in_doubt", 0);
-        let tale = invalid(tale, 40).ok((50, 51), rotate);
-        invalid(tale.clone(), 60).is_good(check);
-        invalid(invalid(tale, 60), 70).is_bad(check, "no mint in doubt explains it");
+        let builder = good().audited("p", "t", (20, 30), "in_doubt", 0);
+        let builder = invalid(builder, 40).ok((50, 51), rotate);
+        invalid(builder.clone(), 60).is_good(check);
+        invalid(invalid(builder, 60), 70).is_bad(check, "no mint in doubt explains it");
         let unasked = good().audited("p", "t", (20, 30), "in_doubt", 0);
         invalid(invalid(unasked, 40), 60).is_bad(check, "no mint in doubt explains it");
     }
 
     #[test]
     fn a_token_that_was_not_spent_may_be_shown_again() {
-        let tale = good()
+        let builder = good()
             .request((40, 50), "c", |r| r.presented = Some("r2".to_owned()))
             .mint((60, 70), "c", ("r2", "r3"));
-        tale.is_good(check);
+        builder.is_good(check);
     }
 }

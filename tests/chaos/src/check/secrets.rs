@@ -38,7 +38,7 @@ fn is_sleds_panic(what: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
     fn ends(expected: bool) -> Event {
@@ -51,24 +51,24 @@ mod tests {
 
     #[test]
     fn a_crash_that_was_caused_is_fine_and_another_one_is_found() {
-        Tale::begin().note(5, ends(true)).is_good(check);
-        let tale = Tale::begin().note(5, ends(false));
-        tale.is_bad(check, "replica 1 ended by itself: signal 6");
+        HistoryBuilder::begin().note(5, ends(true)).is_good(check);
+        let builder = HistoryBuilder::begin().note(5, ends(false));
+        builder.is_bad(check, "replica 1 ended by itself: signal 6");
     }
 
     #[test]
     fn a_panic_of_sled_is_tolerated_only_where_disks_fail() {
-        let panic = |tale: Tale, of: &str| {
+        let panic = |builder: HistoryBuilder, of: &str| {
             let leak = Event::Leak {
                 file: "replica-0.log".to_owned(),
                 what: format!("thread 'x' panicked at {of}/src/lib.rs:1:1:"),
             };
-            tale.note(5, leak)
+            builder.note(5, leak)
         };
-        let cut = || Tale::begin().fault((1, 2), "power", "cut of one", &[0]);
+        let cut = || HistoryBuilder::begin().fault((1, 2), "power", "cut of one", &[0]);
         panic(cut(), "/registry/sled-0.34.7").is_good(check);
         panic(cut(), "crates/replica").is_bad(check, "panicked");
-        panic(Tale::begin(), "/registry/sled-0.34.7").is_bad(check, "panicked");
+        panic(HistoryBuilder::begin(), "/registry/sled-0.34.7").is_bad(check, "panicked");
     }
 
     #[test]
@@ -77,7 +77,7 @@ mod tests {
             file: "replica-0.log".to_owned(),
             what: "a panic".to_owned(),
         };
-        let tale = Tale::begin().note(5, leak);
-        tale.is_bad(check, "a panic in replica-0.log");
+        let builder = HistoryBuilder::begin().note(5, leak);
+        builder.is_bad(check, "a panic in replica-0.log");
     }
 }

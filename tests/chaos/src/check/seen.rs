@@ -13,7 +13,7 @@ use crate::history::{
 pub(super) struct Seen<'a> {
     pub(super) lines: &'a [Line],
     pub(super) run: Run,
-    pub(super) calls: Vec<Made<'a>>,
+    pub(super) calls: Vec<OperatorCall<'a>>,
     pub(super) faults: Vec<Fault<'a>>,
     /// Token requests by issuer and client, ordered by arrival.
     pub(super) requests: BTreeMap<(Issuer, &'a str), Vec<Request<'a>>>,
@@ -27,7 +27,7 @@ pub(super) struct Seen<'a> {
 }
 
 /// A call of an operator.
-pub(super) struct Made<'a> {
+pub(super) struct OperatorCall<'a> {
     pub(super) caller: &'a str,
     pub(super) what: &'a Call,
     pub(super) invoked: Nanos,
@@ -43,7 +43,7 @@ pub(super) enum Outcome<'a> {
     Unknown,
 }
 
-impl Made<'_> {
+impl OperatorCall<'_> {
     /// When the call was acknowledged.
     pub(super) fn acknowledged(&self) -> Option<Nanos> {
         match self.outcome {
@@ -97,7 +97,7 @@ impl Request<'_> {
 }
 
 impl<'a> Seen<'a> {
-    pub(super) fn of(lines: &'a [Line]) -> Self {
+    pub(super) fn index(lines: &'a [Line]) -> Self {
         let mut seen = Self {
             lines,
             run: Run::default(),
@@ -118,7 +118,7 @@ impl<'a> Seen<'a> {
                 Event::Run(run) => seen.run = run.clone(),
                 Event::Invoke { call, caller, what } => {
                     by_id.insert(*call, seen.calls.len());
-                    seen.calls.push(Made {
+                    seen.calls.push(OperatorCall {
                         caller,
                         what,
                         invoked: line.at,

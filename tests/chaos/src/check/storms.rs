@@ -70,15 +70,15 @@ fn faults(seen: &Seen<'_>, begin: Nanos, end: Nanos) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
     /// Adds `count` mints, a second apart.
-    fn mints(tale: Tale, count: u64) -> Tale {
-        (0..count).fold(tale, |tale, n| {
+    fn mints(builder: HistoryBuilder, count: u64) -> HistoryBuilder {
+        (0..count).fold(builder, |builder, n| {
             let (shown, given) = (format!("r{n}"), format!("r{}", n + 1));
             let at = 1_000 + n * 1_000;
-            tale.mint((at, at + 10), "c", (&shown, &given))
+            builder.mint((at, at + 10), "c", (&shown, &given))
         })
     }
 
@@ -91,13 +91,15 @@ mod tests {
 
     #[test]
     fn due_and_requested_mints_are_not_a_storm() {
-        let tale = Tale::begin().configured("p", "c").ok((3, 4), rotate());
-        mints(tale, 5).is_good(check);
+        let builder = HistoryBuilder::begin()
+            .configured("p", "c")
+            .ok((3, 4), rotate());
+        mints(builder, 5).is_good(check);
     }
 
     #[test]
     fn mints_that_nobody_asked_for_are_found() {
-        mints(Tale::begin(), 4).is_bad(
+        mints(HistoryBuilder::begin(), 4).is_bad(
             check,
             "minted 4 times in one token lifetime; at most 3 are allowed",
         );
@@ -105,18 +107,18 @@ mod tests {
 
     #[test]
     fn a_fault_explains_one_more() {
-        let fault = || Tale::begin().fault((500, 1_500), "process", "kill", &[0]);
+        let fault = || HistoryBuilder::begin().fault((500, 1_500), "process", "kill", &[0]);
         mints(fault(), 4).is_good(check);
         mints(fault(), 5).is_bad(check, "at most 4 are allowed");
     }
 
     #[test]
     fn mints_a_lifetime_apart_are_no_storm() {
-        let tale = (0..9_u64).fold(Tale::begin(), |tale, n| {
+        let builder = (0..9_u64).fold(HistoryBuilder::begin(), |builder, n| {
             let at = n * 30_000;
             let (shown, given) = (format!("r{n}"), format!("r{}", n + 1));
-            tale.mint((at, at + 10), "c", (&shown, &given))
+            builder.mint((at, at + 10), "c", (&shown, &given))
         });
-        tale.is_good(check);
+        builder.is_good(check);
     }
 }

@@ -118,7 +118,7 @@ struct Write {
 
 type Registers<'a> = BTreeMap<Register<'a>, Vec<Write>>;
 
-fn registers<'a>(calls: &[Made<'a>]) -> Registers<'a> {
+fn registers<'a>(calls: &[OperatorCall<'a>]) -> Registers<'a> {
     let mut registers = Registers::new();
     for made in calls.iter().filter(|made| made.may_count()) {
         let mut set = |register: Register<'a>, value: Option<u64>| {
@@ -201,7 +201,7 @@ impl From<Option<u64>> for Held {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
     use crate::history::Provider;
 
@@ -212,7 +212,7 @@ mod tests {
         }
     }
 
-    fn set_up() -> Tale {
+    fn set_up() -> HistoryBuilder {
         let provider = || "p".to_owned();
         let sandbox = || "s".to_owned();
         let create = Call::CreateProvider {
@@ -222,47 +222,53 @@ mod tests {
             sandbox: sandbox(),
             providers: vec![provider()],
         };
-        Tale::begin()
+        HistoryBuilder::begin()
             .ok((1, 2), create)
             .ok((3, 4), sandboxed)
             .ok((5, 6), update(1))
             .ok((7, 8), update(2))
     }
 
-    fn ends(tale: Tale, n: Option<u64>, there: bool, attached: bool) -> Tale {
-        (0..3).fold(tale, |tale, replica| {
+    fn ends(
+        builder: HistoryBuilder,
+        n: Option<u64>,
+        there: bool,
+        attached: bool,
+    ) -> HistoryBuilder {
+        (0..3).fold(builder, |builder, replica| {
             let found = there.then_some(Provider { version: 3, n });
             let providers = attached.then(|| "p".to_owned()).into_iter().collect();
-            tale.note(
-                100,
-                Event::FinalState {
-                    replica,
-                    position: 9,
-                    state_hash: "h".to_owned(),
-                },
-            )
-            .note(
-                100,
-                Event::FinalProvider {
-                    replica,
-                    provider: "p".to_owned(),
-                    found: found.filter(|_| replica > 0 || there),
-                },
-            )
-            .note(
-                100,
-                Event::FinalSandbox {
-                    replica,
-                    sandbox: "s".to_owned(),
-                    providers: Some(providers),
-                },
-            )
+            builder
+                .note(
+                    100,
+                    Event::FinalState {
+                        replica,
+                        position: 9,
+                        state_hash: "h".to_owned(),
+                    },
+                )
+                .note(
+                    100,
+                    Event::FinalProvider {
+                        replica,
+                        provider: "p".to_owned(),
+                        found: found.filter(|_| replica > 0 || there),
+                    },
+                )
+                .note(
+                    100,
+                    Event::FinalSandbox {
+                        replica,
+                        sandbox: "s".to_owned(),
+                        providers: Some(providers),
+                    },
+                )
         })
     }
 
     /// Asserts three violations of one kind, one from each replica.
-    fn is_bad(tale: &Tale, says: &str) {
-        let found = tale.found(check);
+    fn is_bad(builder: &HistoryBuilder, says: &str) {
+        let found = builder.found(check);
         assert!(
             found.len() == 3 && found.iter().all(|v| v.what.contains(says)),
             "{says}: {found:?}"
@@ -285,25 +291,25 @@ mod tests {
 
     #[test]
     fn a_write_whose_outcome_is_unknown_may_have_come_last_or_never() {
-        let tale = set_up().unknown(9, update(3));
-        ends(tale.clone(), Some(3), true, true).is_good(check);
-        ends(tale.clone(), Some(2), true, true).is_good(check);
-        is_bad(&ends(tale, Some(1), true, true), "number of p");
+        let builder = set_up().unknown(9, update(3));
+        ends(builder.clone(), Some(3), true, true).is_good(check);
+        ends(builder.clone(), Some(2), true, true).is_good(check);
+        is_bad(&ends(builder, Some(1), true, true), "number of p");
     }
 
     #[test]
     fn of_two_writes_at_the_same_time_either_may_be_last() {
-        let tale = set_up().ok((9, 20), update(3)).ok((10, 15), update(4));
+        let builder = set_up().ok((9, 20), update(3)).ok((10, 15), update(4));
         for n in [3, 4] {
-            ends(tale.clone(), Some(n), true, true).is_good(check);
+            ends(builder.clone(), Some(n), true, true).is_good(check);
         }
-        is_bad(&ends(tale, Some(2), true, true), "number of p");
+        is_bad(&ends(builder, Some(2), true, true), "number of p");
     }
 
     #[test]
     fn a_refused_write_explains_nothing() {
-        let tale = set_up().refused((9, 10), update(3));
-        is_bad(&ends(tale, Some(3), true, true), "number of p");
+        let builder = set_up().refused((9, 10), update(3));
+        is_bad(&ends(builder, Some(3), true, true), "number of p");
     }
 
     #[test]
@@ -312,9 +318,12 @@ mod tests {
         let delete = Call::DeleteProvider {
             provider: "p".to_owned(),
         };
-        let tale = set_up().ok((9, 10), delete);
-        ends(tale.clone(), None, false, false).is_good(check);
-        is_bad(&ends(tale, Some(2), true, false), "provider p is Some(1)");
+        let builder = set_up().ok((9, 10), delete);
+        ends(builder.clone(), None, false, false).is_good(check);
+        is_bad(
+            &ends(builder, Some(2), true, false),
+            "provider p is Some(1)",
+        );
     }
 
     #[test]
@@ -324,9 +333,9 @@ mod tests {
             provider: "p".to_owned(),
         };
         is_bad(&ends(set_up(), Some(2), true, false), "p at s is Some(0)");
-        let tale = set_up().ok((9, 10), detach);
-        ends(tale.clone(), Some(2), true, false).is_good(check);
-        is_bad(&ends(tale, Some(2), true, true), "p at s is Some(1)");
+        let builder = set_up().ok((9, 10), detach);
+        ends(builder.clone(), Some(2), true, false).is_good(check);
+        is_bad(&ends(builder, Some(2), true, true), "p at s is Some(1)");
     }
 
     #[test]

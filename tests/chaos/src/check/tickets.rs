@@ -71,11 +71,11 @@ fn generations(mints: &[&AuditedMint]) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
-    fn good() -> Tale {
-        Tale::begin()
+    fn good() -> HistoryBuilder {
+        HistoryBuilder::begin()
             .audited("p", "a", (10, 20), "committed", 1)
             .audited("p", "b", (20, 30), "in_doubt", 0)
             .audited("p", "b", (20, 40), "committed", 2)
@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn two_open_tickets_are_found() {
-        let tale = good().audited("p", "e", (45, 60), "failed", 0);
-        tale.is_bad(check, "ticket e was granted while c was open");
+        let builder = good().audited("p", "e", (45, 60), "failed", 0);
+        builder.is_bad(check, "ticket e was granted while c was open");
     }
 
     #[test]
@@ -108,16 +108,16 @@ mod tests {
 
     #[test]
     fn a_result_that_is_older_than_a_newer_ticket_is_found() {
-        let tale = good()
+        let builder = good()
             .audited("p", "e", (60, 70), "in_doubt", 0)
             .audited("p", "f", (75, 80), "abandoned", 0)
             .audited("p", "e", (60, 90), "committed", 3);
-        tale.is_bad(check, "ticket e committed after f was granted");
+        builder.is_bad(check, "ticket e committed after f was granted");
     }
 
     #[test]
     fn a_generation_that_is_committed_twice_is_found() {
-        let tale = good().audited("p", "e", (60, 70), "committed", 2);
-        tale.is_bad(check, "committed generation 2 after 2");
+        let builder = good().audited("p", "e", (60, 70), "committed", 2);
+        builder.is_bad(check, "committed generation 2 after 2");
     }
 }

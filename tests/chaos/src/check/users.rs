@@ -86,7 +86,7 @@ fn unrevoked(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
     fn told(kind: &str, date_ms: u64) -> Event {
@@ -104,7 +104,7 @@ mod tests {
                 connector: "c".to_owned(),
                 verdict: verdict.map(str::to_owned),
             };
-            Tale::begin()
+            HistoryBuilder::begin()
                 .note(10, told("connected", 2))
                 .note(11, told("deleted", 1))
                 .note(12, end)
@@ -126,7 +126,7 @@ mod tests {
                 ..Default::default()
             });
             let issuer = Issuer::Real;
-            Tale::begin()
+            HistoryBuilder::begin()
                 .ok(
                     (1, 2),
                     Call::Connect {

@@ -20,11 +20,12 @@ use crate::world::World;
 const LIBRARIES: &str = "/usr/lib";
 const LIBRARY: &str = "faketime/libfaketimeMT.so.1";
 /// How long a clock stays wrong.
-const WRONG: std::ops::Range<Duration> = Duration::from_secs(5)..Duration::from_secs(25);
+const WRONG_CLOCK_DURATION: std::ops::Range<Duration> =
+    Duration::from_secs(5)..Duration::from_secs(25);
 /// Interval at which the offset of a drifting clock is updated; the library reads it as often.
-const LOOKS: Duration = Duration::from_secs(1);
+const DRIFT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a replica may take to report its new time: it may be down meanwhile.
-const SHOWS: Duration = Duration::from_secs(60);
+const NEW_TIME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Precision with which one replica knows another one's clock, in milliseconds.
 const ERROR_MS: u64 = 3_000;
 
@@ -125,9 +126,9 @@ impl Nemesis for Jump {
         let fault = world.fault(self.family(), self.name(), &[place], format!("{by} ms"));
         set(world, place, by).map_err(|e| Missed(e.to_string()))?;
         let seen = is_ahead(world, place, by).await;
-        sleep(rng.time(&WRONG)).await;
+        sleep(rng.time(&WRONG_CLOCK_DURATION)).await;
         set(world, place, 0).map_err(|e| Missed(e.to_string()))?;
-        fault.bites(seen?);
+        fault.took_effect(seen?);
         is_ahead(world, place, 0).await?;
         Ok(Injected::Yes)
     }
@@ -160,17 +161,17 @@ impl Nemesis for Drift {
         let detail = format!("{percent:+} %");
         let fault = world.fault(self.family(), self.name(), &[place], detail);
         let began = Instant::now();
-        let length = rng.time(&WRONG) + Duration::from_secs(10);
+        let length = rng.time(&WRONG_CLOCK_DURATION) + Duration::from_secs(10);
         let mut by = 0;
         while began.elapsed() < length {
-            sleep(LOOKS).await;
+            sleep(DRIFT_INTERVAL).await;
             let passed = i64::try_from(began.elapsed().as_millis()).unwrap_or(i64::MAX);
             by = passed / 100 * percent;
             set(world, place, by).map_err(|e| Missed(e.to_string()))?;
         }
         let seen = is_ahead(world, place, by).await;
         set(world, place, 0).map_err(|e| Missed(e.to_string()))?;
-        fault.bites(seen?);
+        fault.took_effect(seen?);
         is_ahead(world, place, 0).await?;
         Ok(Injected::Yes)
     }
@@ -218,5 +219,7 @@ async fn is_ahead(world: &Arc<World>, place: Place, by: i64) -> Result<String, M
         }
         Err("no replica knows its clock".to_owned())
     };
-    Ok(world.until("the clock is seen", SHOWS, look).await?)
+    Ok(world
+        .until("the clock is seen", NEW_TIME_TIMEOUT, look)
+        .await?)
 }

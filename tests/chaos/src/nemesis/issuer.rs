@@ -18,9 +18,9 @@ use crate::start::client;
 use crate::world::{Credential, World};
 
 /// Duration of a fault.
-const BAD: std::ops::Range<Duration> = Duration::from_secs(3)..Duration::from_secs(15);
+const FAULT_DURATION: std::ops::Range<Duration> = Duration::from_secs(3)..Duration::from_secs(15);
 /// How long it may take until a request meets the fault.
-const BITES: Duration = Duration::from_secs(30);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often an operator tries to configure a credential.
 const TRIES_MAX: u32 = 30;
 
@@ -98,7 +98,7 @@ impl Nemesis for IssuerProxies {
         };
         let before = count();
         let hit = if self.one { places.clone() } else { Vec::new() };
-        let length = rng.time(&BAD);
+        let length = rng.time(&FAULT_DURATION);
         let fault = world.fault(self.family(), self.name(), &hit, format!("{length:?}"));
         issuer_proxies
             .iter()
@@ -110,7 +110,7 @@ impl Nemesis for IssuerProxies {
             for credential in &world.credentials {
                 world.rotate(credential).await;
             }
-            let wait = world.until("a connection reaches the proxy", BITES, || async {
+            let wait = world.until("a connection reaches the proxy", EFFECT_TIMEOUT, || async {
                 (count() > before)
                     .then_some(())
                     .ok_or("no connection".to_owned())
@@ -121,9 +121,13 @@ impl Nemesis for IssuerProxies {
             .iter()
             .for_each(|issuer_proxy| issuer_proxy.set(ProxyMode::Open));
         match (met, self.one) {
-            (true, _) => fault.bites(format!("{} connections were affected", count() - before)),
+            (true, _) => {
+                fault.took_effect(format!("{} connections were affected", count() - before))
+            }
             // A replica that owns no credential, or is down, needs no issuer.
-            (false, true) => fault.bites("the proxy was blocked; the replica sent no request"),
+            (false, true) => {
+                fault.took_effect("the proxy was blocked; the replica sent no request")
+            }
             (false, false) => {
                 fault.missed("no connection reached the proxy");
                 return Err(Missed("no connection reached the proxy".to_owned()));
@@ -164,12 +168,12 @@ impl Nemesis for Storm {
             world.rotate(credential).await;
         }
         let refused = |r: &Record| r.seq > began && r.status == Some(self.status);
-        let met = timeout(BITES, issuer.until(|h| newest(h, refused))).await;
-        sleep(rng.time(&BAD)).await;
+        let met = timeout(EFFECT_TIMEOUT, issuer.until(|h| newest(h, refused))).await;
+        sleep(rng.time(&FAULT_DURATION)).await;
         // Faults for single clients stay.
         issuer.clear_faults_of(None);
         match met {
-            Ok(()) => fault.bites("requests were refused"),
+            Ok(()) => fault.took_effect("requests were refused"),
             Err(_) => {
                 let why = "no request came";
                 fault.missed(why);
@@ -224,7 +228,7 @@ impl Nemesis for LoseAnswer {
             true => Mode::Torn,
             false => Mode::DropAfter,
         };
-        one_answer(self, world, rng, mode, BITES).await
+        one_answer(self, world, rng, mode, EFFECT_TIMEOUT).await
     }
 }
 
@@ -251,7 +255,7 @@ impl Nemesis for HoldAnswer {
         let mode = Mode::DelayAfter {
             ms: u64::try_from(ms).unwrap_or(0),
         };
-        one_answer(self, world, rng, mode, BITES + times::TICKET_TTL).await
+        one_answer(self, world, rng, mode, EFFECT_TIMEOUT + times::TICKET_TTL).await
     }
 }
 
@@ -290,10 +294,10 @@ impl Nemesis for ChangeSecret {
         world.rotate(credential).await;
         let of_client = |r: &Record| r.client.as_ref() == Some(name);
         let refused = |r: &Record| r.seq > began && of_client(r) && r.status == Some(401);
-        let met = timeout(BITES, issuer.until(|h| newest(h, refused))).await;
+        let met = timeout(EFFECT_TIMEOUT, issuer.until(|h| newest(h, refused))).await;
         let fault = met.is_ok().then(|| {
             let fault = world.fault(self.family(), self.name(), &[], name);
-            fault.bites("a request with the old one was refused");
+            fault.took_effect("a request with the old one was refused");
             fault
         });
         let mut operator = Operator::new(world, "keeper of secrets");
@@ -326,7 +330,7 @@ async fn is_adopted(world: &World, credential: &Credential) -> bool {
             }
         }
     };
-    timeout(BITES, ended).await.unwrap_or(false)
+    timeout(EFFECT_TIMEOUT, ended).await.unwrap_or(false)
 }
 
 async fn one_answer(
@@ -357,6 +361,6 @@ async fn one_answer(
         return Ok(Injected::No);
     }
     let fault = world.fault(nemesis.family(), nemesis.name(), &[], client);
-    fault.bites(format!("a request of {client} was answered so"));
+    fault.took_effect(format!("a request of {client} was answered so"));
     Ok(Injected::Yes)
 }

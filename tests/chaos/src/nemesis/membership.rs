@@ -14,9 +14,10 @@ use crate::rng::SeededRng;
 use crate::world::World;
 
 /// How long a replica may take to become a voter, or to be removed.
-const BOUND: Duration = Duration::from_secs(90);
+const MEMBERSHIP_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the larger cluster stays.
-const STAYS: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(15);
+const LARGER_CLUSTER_DURATION: std::ops::Range<Duration> =
+    Duration::from_secs(2)..Duration::from_secs(15);
 
 /// Every nemesis of this family.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
@@ -51,8 +52,8 @@ impl Nemesis for GrowAndShrink {
         for place in &spares {
             ids.push(joined(world, *place).await?);
         }
-        fault.bites(format!("{ids:?} are voters now"));
-        sleep(rng.time(&STAYS)).await;
+        fault.took_effect(format!("{ids:?} are voters now"));
+        sleep(rng.time(&LARGER_CLUSTER_DURATION)).await;
         let mut leaving: Vec<(Place, u64)> = spares.into_iter().zip(ids).collect();
         rng.shuffle(&mut leaving);
         for (place, id) in leaving {
@@ -68,7 +69,7 @@ impl Nemesis for GrowAndShrink {
 /// Waits until the replica at `place` is a voter. Returns its id.
 async fn joined(world: &Arc<World>, place: Place) -> Result<u64, Missed> {
     let joined = world
-        .until("a replica joins", BOUND, || async {
+        .until("a replica joins", MEMBERSHIP_TIMEOUT, || async {
             let status = world.status(place).await.ok_or("it does not answer")?;
             let mut members = status.replicas.iter();
             match members.any(|r| r.id == status.replica && r.voter) {
@@ -83,7 +84,7 @@ async fn joined(world: &Arc<World>, place: Place) -> Result<u64, Missed> {
 /// Removes a replica, and waits until no other replica lists it as a member.
 async fn removed(world: &Arc<World>, id: u64) -> Result<(), Missed> {
     let removed = world
-        .until("a replica is removed", BOUND, || async {
+        .until("a replica is removed", MEMBERSHIP_TIMEOUT, || async {
             // If the first request succeeded without an answer, the repeated one fails.
             let ask = |channel| {
                 let request = RemoveReplicaRequest { replica: id };

@@ -15,12 +15,13 @@ use crate::settings::times;
 use crate::world::World;
 
 /// Duration of a partition: both shorter and longer than election timeouts, tickets and the staleness bound.
-const CUT: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(25);
+const PARTITION_DURATION: std::ops::Range<Duration> =
+    Duration::from_secs(2)..Duration::from_secs(25);
 /// Duration of faults that affect all replicas.
-const BAD: std::ops::Range<Duration> = Duration::from_secs(5)..Duration::from_secs(20);
+const FAULT_DURATION: std::ops::Range<Duration> = Duration::from_secs(5)..Duration::from_secs(20);
 /// How long a fault may take to affect its first packet: heartbeats are sent every 100 ms, and reconnects
 /// wait for a second at most.
-const BITES: Duration = Duration::from_secs(20);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Bandwidth of a narrow link in kbit/s: sometimes less than the load needs.
 const NARROW_KBIT: u32 = 400;
 
@@ -158,7 +159,7 @@ impl Nemesis for Cut {
         };
         let length = match self.shape {
             Shape::Long => times::MAX_STALENESS * 2,
-            _ => rng.time(&CUT),
+            _ => rng.time(&PARTITION_DURATION),
         };
         harm_ways(self, world, &ways, harm, length).await
     }
@@ -184,7 +185,7 @@ impl Nemesis for Loss {
         ways.retain(|(from, to)| from != to);
         ways.sort_unstable();
         ways.dedup();
-        let length = rng.time(&BAD);
+        let length = rng.time(&FAULT_DURATION);
         harm_ways(self, world, &ways, Harm::Lose(percent), length).await
     }
 }
@@ -214,9 +215,9 @@ async fn harm_ways(
         }
     }
     if told.is_ok() {
-        told = bites(world, &rules)
+        told = wait_for_hits(world, &rules)
             .await
-            .map(|hits| fault.bites(format!("{hits} packets hit")));
+            .map(|hits| fault.took_effect(format!("{hits} packets hit")));
         sleep(length).await;
     }
     for rule in &rules {
@@ -231,9 +232,9 @@ async fn harm_ways(
 }
 
 /// Waits until a rule has affected a packet. Replicas that are down send none.
-pub(super) async fn bites(world: &Arc<World>, rules: &[Rule]) -> Result<u64, String> {
+pub(super) async fn wait_for_hits(world: &Arc<World>, rules: &[Rule]) -> Result<u64, String> {
     world
-        .until("a rule hits", BITES, || async {
+        .until("a rule hits", EFFECT_TIMEOUT, || async {
             let mut hits = 0;
             for rule in rules {
                 hits += world.net.hits(rule).await?;
@@ -270,7 +271,7 @@ impl Nemesis for Cable {
             return Ok(Injected::No);
         };
         let place = claim.places[0];
-        let length = rng.time(&CUT);
+        let length = rng.time(&PARTITION_DURATION);
         let fault = world.fault(
             self.family(),
             self.name(),
@@ -279,7 +280,7 @@ impl Nemesis for Cable {
         );
         net.cable(place, false).await?;
         let seen = world
-            .until("it cannot be reached", BITES, || async {
+            .until("it cannot be reached", EFFECT_TIMEOUT, || async {
                 match world.status(place).await {
                     None => Ok(()),
                     Some(_) => Err(format!("replica {place} answers")),
@@ -287,7 +288,7 @@ impl Nemesis for Cable {
             })
             .await;
         match &seen {
-            Ok(()) => fault.bites("it answers no client"),
+            Ok(()) => fault.took_effect("it answers no client"),
             Err(why) => fault.missed(why),
         }
         sleep(length).await;
@@ -325,13 +326,13 @@ impl Nemesis for Narrow {
         let detail = format!("{NARROW_KBIT} kbit/s");
         let fault = world.fault(self.family(), self.name(), &[place], detail);
         net.rate(place, Some(NARROW_KBIT)).await?;
-        sleep(rng.time(&BAD)).await;
+        sleep(rng.time(&FAULT_DURATION)).await;
         let limited = net.limited(place).await;
         net.rate(place, None).await?;
         match limited? {
             // An idle replica sends little, and its packets passed the limit without a delay.
-            0 => fault.bites("the limit was set, and no packet had to wait"),
-            n => fault.bites(format!("{n} packets had to wait, or were dropped")),
+            0 => fault.took_effect("the limit was set, and no packet had to wait"),
+            n => fault.took_effect(format!("{n} packets had to wait, or were dropped")),
         }
         Ok(Injected::Yes)
     }
@@ -370,7 +371,7 @@ impl Nemesis for Delay {
             seed: rng.number(0..u64::MAX),
         };
         let fault = world.fault(self.family(), self.name(), &[place], format!("{netem:?}"));
-        let length = rng.time(&BAD);
+        let length = rng.time(&FAULT_DURATION);
         let passed = netem.run(world, place, length).await;
         match passed {
             Ok(0) => {
@@ -379,7 +380,7 @@ impl Nemesis for Delay {
                 Err(Missed(why))
             }
             Ok(packets) => {
-                fault.bites(format!("{packets} packets delayed"));
+                fault.took_effect(format!("{packets} packets delayed"));
                 Ok(Injected::Yes)
             }
             Err(why) => {

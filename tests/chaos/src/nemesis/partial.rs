@@ -20,11 +20,11 @@ use crate::settings::times;
 use crate::world::World;
 
 /// Half of the largest round-trip time that the default settings allow.
-const DISTANCE: Duration = Duration::from_millis(150);
+const ONE_WAY_DELAY: Duration = Duration::from_millis(150);
 /// The time of a sync on a disk that crawls, in milliseconds.
 const CRAWL_MS: std::ops::Range<u64> = 400..2_800;
 /// Pause between two measurements.
-const PACE: Duration = Duration::from_millis(250);
+const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Every nemesis of this family.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
@@ -104,14 +104,14 @@ impl Nemesis for Partial {
                 (Kind::NoneIn | Kind::NoneOut, _) => harm_ways(world, &ways, Harm::Refuse).await,
                 (Kind::Distance, Network::Namespaces(_)) => delay_packets(world).await,
                 (Kind::Distance, Network::Proxies(_)) => {
-                    harm_ways(world, &ways, Harm::Delay(DISTANCE)).await
+                    harm_ways(world, &ways, Harm::Delay(ONE_WAY_DELAY)).await
                 }
             }
         };
         let (evidence, progress) = tokio::join!(harm, self.measure(world, impaired));
         evermint_harness::say(&format!("{progress:?}"));
         world.recorder.note(Event::Progress(progress));
-        fault.bites(evidence?);
+        fault.took_effect(evidence?);
         world.well(&members, times::RECOVERY).await?;
         Ok(Injected::Yes)
     }
@@ -140,7 +140,7 @@ impl Partial {
                 progress
                     .expired
                     .extend(self.expired(world, healthy[0], &mut held).await);
-                sleep(PACE).await;
+                sleep(MEASUREMENT_INTERVAL).await;
             }
         };
         let (slowest, ()) = tokio::join!(writes, look);
@@ -193,7 +193,7 @@ async fn slowest_write(world: &World, place: Place, began: Instant) -> Duration 
         let mut client = ProvidersClient::new(world.channel(place));
         let written = client.update_provider(request).await;
         slowest = slowest.max(last.elapsed());
-        sleep(PACE).await;
+        sleep(MEASUREMENT_INTERVAL).await;
         if written.is_ok() {
             last = Instant::now();
         }
@@ -222,14 +222,14 @@ async fn harm_ways(
         .map(|(from, to)| world.net.harm(*from, *to, harm));
     let rules = try_join_all(rules).await?;
     sleep(world.settings.length).await;
-    let hits = network::bites(world, &rules).await;
+    let hits = network::wait_for_hits(world, &rules).await;
     try_join_all(rules.iter().map(|rule| world.net.lift(rule))).await?;
     Ok(format!("{} packets hit", hits?))
 }
 
 async fn delay_packets(world: &Arc<World>) -> Result<String, String> {
     let netem = Netem {
-        delay: DISTANCE,
+        delay: ONE_WAY_DELAY,
         jitter: Duration::ZERO,
         loss_percent: 0,
         reorder: false,

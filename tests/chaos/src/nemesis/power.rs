@@ -23,9 +23,10 @@ use crate::rng::SeededRng;
 use crate::world::{Claim, World};
 
 /// How long lines are written before the cut.
-const BEFORE: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_millis(1_200);
+const WRITING_DURATION: std::ops::Range<Duration> =
+    Duration::from_millis(200)..Duration::from_millis(1_200);
 /// How long a cut waits for a purge, and how long after its start it may come.
-const PURGE: Duration = Duration::from_secs(3);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(3);
 const IN_PURGE: std::ops::Range<Duration> = Duration::ZERO..Duration::from_millis(15);
 /// Writers of one ledger.
 const WRITERS: usize = 3;
@@ -34,11 +35,11 @@ const LINES_MAX: u64 = 150;
 /// Number of mints that are requested just before the cut.
 const MINTS: usize = 4;
 /// Timeout of one line.
-const LINE: Duration = Duration::from_secs(3);
+const LINE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long creating a ledger, and reading it on a replica after the cut, may take.
-const BOUND: Duration = Duration::from_secs(60);
+const LEDGER_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until all replicas can be made unavailable.
-const ALL: Duration = Duration::from_secs(60);
+const ALL_REPLICAS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The disks of a run, one for each place.
 pub struct Grid {
@@ -142,7 +143,7 @@ impl Nemesis for Cut {
 
     async fn inject(&self, world: &Arc<World>, rng: &mut SeededRng) -> Result<Injected, Missed> {
         // One cut at a time: its ledger has to be read on every replica.
-        let Some(claim) = world.claim_all(ALL).await else {
+        let Some(claim) = world.claim_all(ALL_REPLICAS_TIMEOUT).await else {
             return Ok(Injected::No);
         };
         let dark = self.places(&claim, rng);
@@ -157,7 +158,12 @@ impl Nemesis for Cut {
         }
         let in_purge = rng.number(0..3) > 0 && purge_begins(self.grid.disk(dark[0])).await;
         // The cut has to happen at a random time, so there is no event to wait for.
-        sleep(rng.time(if in_purge { &IN_PURGE } else { &BEFORE })).await;
+        sleep(rng.time(if in_purge {
+            &IN_PURGE
+        } else {
+            &WRITING_DURATION
+        }))
+        .await;
         let failed_before = failed_reads(world);
         let fault = world.fault(
             self.family(),
@@ -167,7 +173,7 @@ impl Nemesis for Cut {
         );
         let at = Instant::now();
         self.grid.cut(world, &dark).await?;
-        fault.bites("nothing can be written to a disk that is cut off");
+        fault.took_effect("nothing can be written to a disk that is cut off");
         for place in &dark {
             world.places[*place].start(&world.net);
         }
@@ -226,7 +232,7 @@ async fn cause_purge(world: &Arc<World>, ledger: &str) -> Result<(), Missed> {
     let create = Call::CreateProvider {
         provider: provider.clone(),
     };
-    owner.insist(create, BOUND, None).await?;
+    owner.insist(create, LEDGER_TIMEOUT, None).await?;
     owner.call(Call::DeleteProvider { provider }, None).await;
     Ok(())
 }
@@ -247,7 +253,7 @@ async fn purge_begins(disk: &Disk) -> bool {
             sleep(Duration::from_millis(1)).await;
         }
     };
-    timeout(PURGE, begins).await.is_ok()
+    timeout(PURGE_TIMEOUT, begins).await.is_ok()
 }
 
 /// A provider whose settings are the written lines; each line is unique.
@@ -270,7 +276,7 @@ impl Ledger {
         let create = Call::CreateProvider {
             provider: provider.clone(),
         };
-        keeper.insist(create, BOUND, None).await?;
+        keeper.insist(create, LEDGER_TIMEOUT, None).await?;
         Ok(Self {
             provider,
             lines: Arc::default(),
@@ -326,7 +332,7 @@ async fn write_line(world: &Arc<World>, provider: &str, line: &str) -> bool {
         let (mut client, request) = (ProvidersClient::new(channel), request.clone());
         async move { client.update_provider(request).await }
     };
-    let written = timeout(LINE, world.anywhere(ask)).await;
+    let written = timeout(LINE_TIMEOUT, world.anywhere(ask)).await;
     matches!(written, Ok(Some(_)))
 }
 
@@ -343,9 +349,9 @@ async fn read(
     };
     let what = format!("replica {place} shows its ledger");
     let found = world
-        .until(&what, BOUND, || async {
+        .until(&what, LEDGER_TIMEOUT, || async {
             let mut client = ProvidersClient::new(world.channel(place));
-            let answer = timeout(LINE, client.get_provider(request.clone())).await;
+            let answer = timeout(LINE_TIMEOUT, client.get_provider(request.clone())).await;
             let answer = answer.map_err(|_| "no answer".to_owned())?;
             let answer = answer.map_err(|status| status.to_string())?;
             let found = answer.into_inner().provider.ok_or("no provider")?;

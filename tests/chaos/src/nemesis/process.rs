@@ -13,16 +13,16 @@ use crate::settings::times;
 use crate::world::{Credential, World};
 
 /// How long a killed replica stays down.
-const AWAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(5);
+const DOWNTIME: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(5);
 /// How long a replica may take to be a working member again.
-const BACK: Duration = Duration::from_secs(90);
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long to wait for an open mint.
 const IN_FLIGHT: Duration = Duration::from_secs(8);
 /// How long a credential with an interrupted mint may take to be minted again: its ticket has to expire, and
 /// a mint in doubt waits until the token expires.
-const MINTED: Duration = Duration::from_secs(90);
+const MINT_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long the cluster may take to acknowledge a write again.
-const WRITTEN: Duration = Duration::from_secs(60);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Every nemesis of this family.
 pub fn all() -> Vec<Box<dyn Nemesis>> {
@@ -90,8 +90,8 @@ impl Nemesis for Kill {
         let place = claim.places[0];
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         kill(world, place)?;
-        fault.bites("the process is gone");
-        sleep(rng.time(&AWAY)).await;
+        fault.took_effect("the process is gone");
+        sleep(rng.time(&DOWNTIME)).await;
         world.places[place].start(&world.net);
         back(world, place).await?;
         Ok(Injected::Yes)
@@ -126,7 +126,7 @@ impl Nemesis for KillAll {
         for place in &claim.places {
             world.places[*place].kill();
         }
-        fault.bites("every process is gone");
+        fault.took_effect("every process is gone");
         let mut order = claim.places.clone();
         rng.shuffle(&mut order);
         for place in order {
@@ -179,7 +179,7 @@ impl Nemesis for Pause {
         if !world.places[place].pause() {
             return Err(Missed(format!("replica {place} does not run")));
         }
-        fault.bites("every thread is stopped");
+        fault.took_effect("every thread is stopped");
         sleep(length).await;
         world.places[place].resume();
         back(world, place).await?;
@@ -210,7 +210,7 @@ impl Nemesis for Restart {
         };
         let fault = world.fault(self.family(), self.name(), &claim.places, "");
         restart(world, claim.places[0]).await?;
-        fault.bites("the process ended, and another one answers");
+        fault.took_effect("the process ended, and another one answers");
         Ok(Injected::Yes)
     }
 }
@@ -242,7 +242,7 @@ impl Nemesis for RollingRestart {
             let fault =
                 fault.get_or_insert_with(|| world.fault(self.family(), self.name(), &members, ""));
             restart(world, place).await?;
-            fault.bites(format!(
+            fault.took_effect(format!(
                 "replica {place} ended, and another process answers"
             ));
             drop(claim);
@@ -304,20 +304,24 @@ impl Nemesis for Replace {
             .map_err(|e| format!("the disk of replica {place}: {e}"))?;
         world.places[place].start(&world.net);
         world
-            .until("the empty replica is another one", BACK, || async {
-                let status = world.status(place).await.ok_or("it does not answer")?;
-                let votes = status
-                    .replicas
-                    .iter()
-                    .any(|r| r.id == status.replica && r.voter);
-                match votes && Some(status.replica) != old {
-                    true => Ok(()),
-                    false => Err(format!("id {}, votes: {votes}", status.replica)),
-                }
-            })
+            .until(
+                "the empty replica is another one",
+                REJOIN_TIMEOUT,
+                || async {
+                    let status = world.status(place).await.ok_or("it does not answer")?;
+                    let votes = status
+                        .replicas
+                        .iter()
+                        .any(|r| r.id == status.replica && r.voter);
+                    match votes && Some(status.replica) != old {
+                        true => Ok(()),
+                        false => Err(format!("id {}, votes: {votes}", status.replica)),
+                    }
+                },
+            )
             .await?;
-        fault.bites("it is a voter with another id");
-        world.well(&members, BACK).await?;
+        fault.took_effect("it is a voter with another id");
+        world.well(&members, REJOIN_TIMEOUT).await?;
         Ok(Injected::Yes)
     }
 }
@@ -383,7 +387,7 @@ async fn kill_in_flight(
     let Some(claim) = world.claim(&[place]) else {
         return Ok(Injected::No);
     };
-    let Some(flight) = Flight::of(world, rng, place).await else {
+    let Some(flight) = Flight::begin(world, rng, place).await else {
         return Ok(Injected::No);
     };
     let client = flight.credential.client.clone();
@@ -392,7 +396,7 @@ async fn kill_in_flight(
     let (id, failed_before) = (fault.id, failed_reads(world));
     let at = Instant::now();
     kill(world, place)?;
-    fault.bites(format!(
+    fault.took_effect(format!(
         "the issuer holds a request of {client}, and its sender is gone"
     ));
     flight.land(world);
@@ -401,7 +405,7 @@ async fn kill_in_flight(
         let written = acknowledged_write(world, &flight.credential.provider).await;
         written.then(|| at.elapsed())
     };
-    let away = rng.time(&AWAY);
+    let away = rng.time(&DOWNTIME);
     let again = async {
         sleep(away).await;
         world.places[place].start(&world.net);
@@ -437,7 +441,7 @@ struct Flight {
 
 impl Flight {
     /// Causes a mint by `place`, and waits until the issuer holds its request.
-    async fn of(world: &Arc<World>, rng: &mut SeededRng, place: Place) -> Option<Self> {
+    async fn begin(world: &Arc<World>, rng: &mut SeededRng, place: Place) -> Option<Self> {
         let id = world.places[place].id()?;
         let mut strict: Vec<&Credential> = world
             .credentials
@@ -492,7 +496,7 @@ impl Flight {
 /// Does an idempotent write at any replica.
 pub(super) async fn acknowledged_write(world: &Arc<World>, provider: &str) -> bool {
     let written = world
-        .until("a write is acknowledged", WRITTEN, || async {
+        .until("a write is acknowledged", WRITE_TIMEOUT, || async {
             match world.touch(provider).await {
                 true => Ok(()),
                 false => Err("no replica accepted it".to_owned()),
@@ -508,7 +512,7 @@ pub(super) async fn minted_after(
     generation: u64,
 ) -> bool {
     let minted = world
-        .until("it is minted", MINTED, || async {
+        .until("it is minted", MINT_TIMEOUT, || async {
             let status = world.refresh_status(credential).await.ok_or("no status")?;
             match status.generation > generation {
                 true => Ok(()),
@@ -535,7 +539,7 @@ pub(super) fn kill(world: &World, place: Place) -> Result<(), Missed> {
 /// Waits until a replica answers and is a voter.
 pub(super) async fn back(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let answers = world
-        .until("a replica is back", BACK, || async {
+        .until("a replica is back", REJOIN_TIMEOUT, || async {
             if let Some(how) = world.places[place].reap() {
                 return Err(format!("replica {place} ended by itself: {how}"));
             }

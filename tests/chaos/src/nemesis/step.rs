@@ -17,17 +17,17 @@ use crate::rng::SeededRng;
 use crate::world::{Claim, Credential, Fault, World};
 
 /// How long a replica may take to reach an armed failpoint.
-const REACH: Duration = Duration::from_secs(8);
+const FAILPOINT_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the leader may take to notice that a replica is lost, or that a ticket has expired.
 const LEADER_TASK: Duration = Duration::from_secs(15);
 /// How long a process that killed itself may take to end.
-const GONE: Duration = Duration::from_secs(5);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a killed replica stays down.
-const AWAY: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(2);
+const DOWNTIME: std::ops::Range<Duration> = Duration::ZERO..Duration::from_secs(2);
 /// How often an armed failpoint is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 /// How long to wait until all replicas can be made unavailable.
-const ALL: Duration = Duration::from_secs(20);
+const ALL_REPLICAS_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Every failpoint at which a replica is killed.
 pub const POINTS: [Point; 14] = [
@@ -127,7 +127,7 @@ impl KillAt {
         let armed = self.arm(world, target.owner, &target.credential.key)?;
         let failed_before = failed_reads(world);
         let asked = world.rotate(&target.credential).await;
-        if !asked || !acts(&armed, REACH).await {
+        if !asked || !acts(&armed, FAILPOINT_TIMEOUT).await {
             return spared(world, &claim, [armed]).await;
         }
         let killed_at = Instant::now();
@@ -161,7 +161,7 @@ impl KillAt {
         let pair = [leader, target.owner];
         let claim = match world.claim(&pair) {
             Some(claim) => claim,
-            None => match world.claim_all(ALL).await {
+            None => match world.claim_all(ALL_REPLICAS_TIMEOUT).await {
                 Some(claim) => claim,
                 None => return Ok(Injected::No),
             },
@@ -177,7 +177,7 @@ impl KillAt {
         let armed = arm(world, target.owner, Point::BeforeSend, &key)?;
         let failed_before = failed_reads(world);
         let asked = world.rotate(&target.credential).await;
-        if !asked || !acts(&armed, REACH).await {
+        if !asked || !acts(&armed, FAILPOINT_TIMEOUT).await {
             return spared(world, &claim, [armed, leader_task]).await;
         }
         let detail = target.credential.client.clone();
@@ -189,7 +189,7 @@ impl KillAt {
             gone(world, leader, &fault).await?;
         } else {
             // Another replica leads now: only the owner was killed, which counts as a kill too.
-            fault.bites(format!("only replica {} was killed", target.owner));
+            fault.took_effect(format!("only replica {} was killed", target.owner));
         }
         drop((armed, leader_task));
         let recovery = Recovery {
@@ -221,7 +221,7 @@ impl KillAt {
         let armed = self.arm(world, leader, "")?;
         // The ticket of this mint is a write, if there is no other.
         world.rotate(&target.credential).await;
-        if !acts(&armed, REACH).await {
+        if !acts(&armed, FAILPOINT_TIMEOUT).await {
             return Ok(Injected::No);
         }
         let killed_at = Instant::now();
@@ -310,13 +310,13 @@ async fn acts(armed: &Armed, bound: Duration) -> bool {
 /// Waits until the process at `place` has ended, and records that.
 async fn gone(world: &Arc<World>, place: Place, fault: &Fault) -> Result<(), Missed> {
     ended(world, place).await?;
-    fault.bites(format!("replica {place} killed itself there"));
+    fault.took_effect(format!("replica {place} killed itself there"));
     Ok(())
 }
 
 async fn ended(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     let ended = world
-        .until("the process has ended", GONE, || async {
+        .until("the process has ended", EXIT_TIMEOUT, || async {
             // The watcher may notice the exit first.
             let _ = world.places[place].reap();
             match world.places[place].pid() {
@@ -384,7 +384,7 @@ impl Recovery {
             let written = acknowledged_write(world, provider).await;
             written.then(|| killed_at.elapsed())
         };
-        let away = rng.time(&AWAY);
+        let away = rng.time(&DOWNTIME);
         let again = async {
             sleep(away).await;
             for place in &claim.places {

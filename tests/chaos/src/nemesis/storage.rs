@@ -18,13 +18,13 @@ use crate::rng::SeededRng;
 use crate::world::{Claim, Fault, World};
 
 /// Duration of a fault.
-const LASTS: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(5);
+const FAULT_DURATION: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(5);
 /// How long a fault may take to affect a sync: there are syncs all the time.
-const MET: Duration = Duration::from_secs(10);
+const EFFECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a replica may take to refuse its start, and a new one to become a member.
-const BOUND: Duration = Duration::from_secs(60);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait until a replica can be replaced.
-const ALL: Duration = Duration::from_secs(30);
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Number of flipped bytes, increased until a used record is hit.
 const FLIPPED: [usize; 4] = [1, 10, 100, usize::MAX];
 
@@ -115,13 +115,18 @@ impl Nemesis for Storage {
         let place = places[0];
         let claim = match damages {
             // The result of a mint is at first on two disks only, so no other replica may be unavailable now.
-            true => world.claim_all(ALL).await,
+            true => world.claim_all(REPLACEMENT_TIMEOUT).await,
             false => world.claim(&[place]),
         };
         let Some(claim) = claim else {
             return Ok(Injected::No);
         };
-        if damages && world.well(&claim.places, ALL).await.is_err() {
+        if damages
+            && world
+                .well(&claim.places, REPLACEMENT_TIMEOUT)
+                .await
+                .is_err()
+        {
             return Ok(Injected::No);
         }
         world.places[place].may_end(true);
@@ -160,10 +165,10 @@ impl Storage {
         let bytes = filled
             .map_err(|e| Missed(e.to_string()))?
             .map_err(|e| Missed(format!("the disk could not be filled: {e}")))?;
-        fault.bites(format!("no space after {bytes} more bytes"));
+        fault.took_effect(format!("no space after {bytes} more bytes"));
         others_go_on(world).await?;
         let relieved = world
-            .until("it gives up its shards (G14)", MET, || async {
+            .until("it gives up its shards (G14)", EFFECT_TIMEOUT, || async {
                 let status = world
                     .status(world.leader().ok_or("no leader")?)
                     .await
@@ -179,7 +184,7 @@ impl Storage {
                     .ok_or(format!("{status:?}"))
             })
             .await;
-        sleep(rng.time(&LASTS)).await;
+        sleep(rng.time(&FAULT_DURATION)).await;
         std::fs::remove_file(&filler).map_err(|e| Missed(format!("the filler: {e}")))?;
         relieved?;
         well_again(world, place).await
@@ -202,7 +207,7 @@ impl Storage {
         home.resume();
         saved.map_err(io)?;
         others_go_on(world).await?;
-        sleep(rng.time(&LASTS)).await;
+        sleep(rng.time(&FAULT_DURATION)).await;
         kill(world, place)?;
         let guard = |dir: &Path| std::fs::read(dir.join("guard")).map_err(io);
         if guard(&snapshot)? == guard(&disk.mount)? {
@@ -214,9 +219,9 @@ impl Storage {
             .and_then(|()| copy(&snapshot, &disk.mount))
             .map_err(io)?;
         std::fs::remove_dir_all(&snapshot).map_err(io)?;
-        fault.bites("its log lacks entries that it had stored");
+        fault.took_effect("its log lacks entries that it had stored");
         home.start(&world.net);
-        Ok(world.well(&claim.places, BOUND).await?)
+        Ok(world.well(&claim.places, START_TIMEOUT).await?)
     }
 
     /// Starts the replica on a read-only disk: it must refuse to run.
@@ -230,13 +235,15 @@ impl Storage {
         let disk = self.grid.disk(place);
         // A killed process may take a moment to close its files.
         world
-            .until("the disk is read-only", BOUND, || disk.remount("ro"))
+            .until("the disk is read-only", START_TIMEOUT, || {
+                disk.remount("ro")
+            })
             .await?;
         let refused = refuses_to_start(world, place).await;
         disk.remount("rw").await?;
         let said =
             refused?.ok_or_else(|| Missed("it runs on a disk that is read-only".to_owned()))?;
-        fault.bites(said);
+        fault.took_effect(said);
         well_again(world, place).await
     }
 
@@ -254,7 +261,7 @@ impl Storage {
         let io = |e: std::io::Error| Missed(format!("{}: {e}", script.display()));
         std::fs::write(&script, script_text).map_err(io)?;
         let met = world
-            .until("a sync meets the fault", MET, || async {
+            .until("a sync meets the fault", EFFECT_TIMEOUT, || async {
                 match hit.exists() {
                     true => Ok(()),
                     false => Err("none has yet".to_owned()),
@@ -262,11 +269,11 @@ impl Storage {
             })
             .await;
         others_go_on(world).await?;
-        sleep(rng.time(&LASTS)).await;
+        sleep(rng.time(&FAULT_DURATION)).await;
         std::fs::remove_file(&script).map_err(io)?;
         met?;
         std::fs::remove_file(&hit).map_err(io)?;
-        fault.bites(format!("a sync met {script_text}"));
+        fault.took_effect(format!("a sync met {script_text}"));
         well_again(world, place).await
     }
 
@@ -304,38 +311,42 @@ impl Storage {
                 break said;
             }
             if repairs() > before {
-                fault.bites(format!("{done:?}, and it replaced its log"));
-                return Ok(world.well(&claim.places, BOUND).await?);
+                fault.took_effect(format!("{done:?}, and it replaced its log"));
+                return Ok(world.well(&claim.places, START_TIMEOUT).await?);
             }
             // Only unused data was hit: the checks will find a loss.
             if done.len() == FLIPPED.len() {
                 return Err(Missed(format!("{done:?}, and it starts")));
             }
-            world.well(&claim.places, BOUND).await?;
+            world.well(&claim.places, START_TIMEOUT).await?;
             kill(world, place)?;
         };
         let what = done.join(", then ");
         if !said.contains("damaged") {
             return Err(Missed(format!("{what}, and it only said: {said}")));
         }
-        fault.bites(format!("{what}: {said}"));
+        fault.took_effect(format!("{what}: {said}"));
         self.grid
             .disk(place)
             .wipe()
             .map_err(|e| Missed(format!("the disk of replica {place}: {e}")))?;
         world.places[place].start(&world.net);
         world
-            .until("an empty replica takes its place", BOUND, || async {
-                let status = world.status(place).await.ok_or("it does not answer")?;
-                let mut voters = status.replicas.iter().filter(|r| r.voter);
-                let votes = voters.any(|r| r.id == status.replica);
-                match votes && Some(status.replica) != old {
-                    true => Ok(()),
-                    false => Err(format!("id {}, votes: {votes}", status.replica)),
-                }
-            })
+            .until(
+                "an empty replica takes its place",
+                START_TIMEOUT,
+                || async {
+                    let status = world.status(place).await.ok_or("it does not answer")?;
+                    let mut voters = status.replicas.iter().filter(|r| r.voter);
+                    let votes = voters.any(|r| r.id == status.replica);
+                    match votes && Some(status.replica) != old {
+                        true => Ok(()),
+                        false => Err(format!("id {}, votes: {votes}", status.replica)),
+                    }
+                },
+            )
             .await?;
-        world.well(&claim.places, BOUND).await?;
+        world.well(&claim.places, START_TIMEOUT).await?;
         Ok(())
     }
 }
@@ -425,7 +436,7 @@ async fn refuses_to_start(world: &Arc<World>, place: Place) -> Result<Option<Str
     let before = usize::try_from(length(home.log())).unwrap_or(usize::MAX);
     home.start(&world.net);
     world
-        .until("it starts or refuses to", BOUND, || async {
+        .until("it starts or refuses to", START_TIMEOUT, || async {
             let _ = home.reap();
             match (home.pid(), world.status(place).await) {
                 (None, _) | (_, Some(_)) => Ok(()),
@@ -461,7 +472,7 @@ async fn well_again(world: &Arc<World>, place: Place) -> Result<(), Missed> {
     back(world, place).await?;
     let members: Vec<Place> = world.members().collect();
     // The replica answers. Contact to the leader shows whether its Raft task still runs too.
-    if world.well(&members, MET).await.is_err() {
+    if world.well(&members, EFFECT_TIMEOUT).await.is_err() {
         home.kill();
         home.start(&world.net);
         back(world, place).await?;

@@ -21,7 +21,7 @@ pub(crate) const QUEUE: u16 = 1;
 /// Maximum number of queued packets.
 const WAITING_MAX: u32 = 65_535;
 /// Pause of the loop while there is nothing to do.
-const IDLE: Duration = Duration::from_micros(300);
+const IDLE_PAUSE: Duration = Duration::from_micros(300);
 
 /// Settings of the packet faults.
 #[derive(Clone, Debug)]
@@ -159,7 +159,7 @@ impl Netem {
                 idle = false;
             }
             if idle {
-                std::thread::sleep(IDLE);
+                std::thread::sleep(IDLE_PAUSE);
             }
         }
         Ok(packets)

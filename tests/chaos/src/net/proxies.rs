@@ -19,7 +19,7 @@ use super::{Harm, Rule};
 use crate::history::Place;
 
 /// How long a proxy searches for the owner of a connection.
-const LOOK: Duration = Duration::from_millis(500);
+const OWNER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of delayed chunks in one direction of a connection.
 const CHUNKS_MAX: usize = 1_000;
@@ -172,7 +172,7 @@ async fn serve(listener: TcpListener, to: Place, port: u16, shared: Arc<Shared>)
             let proxy = stream.local_addr().map_or(0, |address| address.port());
             let (port_of, looked) = (from.port(), Arc::clone(&shared));
             let look = tokio::task::spawn_blocking(move || looked.owner(port_of, proxy));
-            let Ok(Ok(Some(from))) = tokio::time::timeout(LOOK, look).await else {
+            let Ok(Ok(Some(from))) = tokio::time::timeout(OWNER_LOOKUP_TIMEOUT, look).await else {
                 return;
             };
             let Ok(upstream) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await else {

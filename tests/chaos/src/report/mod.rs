@@ -56,7 +56,7 @@ pub struct Summary {
 
 impl Summary {
     /// Counts the events of a history.
-    pub fn of(history: &[Line]) -> Self {
+    pub fn from_history(history: &[Line]) -> Self {
         let mut this = Self {
             length: history.last().map_or(0, |line| line.at),
             ..Self::default()
@@ -83,7 +83,7 @@ impl Summary {
                         evidence: None,
                     });
                 }
-                Event::FaultBites { fault, evidence } => {
+                Event::FaultTookEffect { fault, evidence } => {
                     if let Some(injection) = open.get(fault).map(|n| &mut this.injections[*n]) {
                         injection.evidence.get_or_insert(evidence.clone());
                     }

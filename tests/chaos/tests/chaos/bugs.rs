@@ -22,12 +22,12 @@ use evermint_issuer::{Fault, Mode, Release};
 use tokio::time::sleep;
 
 /// Timeout of each wait.
-const BOUND: Duration = Duration::from_secs(40);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(40);
 /// Duration of the last part of a script, in which the defect takes effect.
-const SHOWS: Duration = Duration::from_secs(4);
+const DEFECT_DURATION: Duration = Duration::from_secs(4);
 
 /// How long a mint may stay in doubt: until the previous token expires.
-const DOUBT: Duration = Duration::from_secs(90);
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Runs a script with a defect that violates `promise`, and without it.
 async fn is_caught(
@@ -119,8 +119,8 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
         let create = Call::CreateProvider {
             provider: own.to_owned(),
         };
-        operator.insist(create, BOUND, None).await?;
-        sleep(SHOWS).await;
+        operator.insist(create, WAIT_TIMEOUT, None).await?;
+        sleep(DEFECT_DURATION).await;
         // Block all syncs from now on: the current files are what a power cut would leave.
         let hold = |place: &Place| {
             Armed::arm(&world, *place, Point::BeforeSync, FailpointAction::Hold, "")
@@ -148,7 +148,7 @@ async fn a_write_that_is_acknowledged_before_it_is_on_the_disk_is_caught() {
             fs::rename(disk, &place.data_dir).map_err(|e| e.to_string())?;
             place.start(&world.net);
         }
-        world.well(&members, BOUND).await
+        world.well(&members, WAIT_TIMEOUT).await
     })
     .await;
 }
@@ -160,20 +160,20 @@ async fn a_ticket_that_does_not_keep_others_out_is_caught() {
         let status = world.refresh_status(&credential).await.ok_or("no status")?;
         world.strict.hold_before(&credential.client).await;
         world.rotate(&credential).await;
-        world.strict.held(&credential.client, BOUND).await;
+        world.strict.held(&credential.client, WAIT_TIMEOUT).await;
         // The replica stops in good order: its shards are assigned to others, and its open mint may finish.
         let stopping = Arc::clone(&world);
         let stopped = tokio::task::spawn_blocking(move || {
             stopping.places[owner].terminate(Duration::from_secs(30))
         });
-        sleep(SHOWS).await;
+        sleep(DEFECT_DURATION).await;
         world
             .strict
             .handle()
             .release(&credential.client, Release::Drop);
         stopped.await.map_err(|e| e.to_string())?;
         world.places[owner].start(&world.net);
-        minted(&world, &credential, status.generation, DOUBT).await
+        minted(&world, &credential, status.generation, DOUBT_TIMEOUT).await
     })
     .await;
 }
@@ -195,7 +195,7 @@ async fn a_bundle_older_than_one_that_was_seen_is_caught() {
         for credential in &world.credentials {
             world.rotate(credential).await;
         }
-        sleep(SHOWS).await;
+        sleep(DEFECT_DURATION).await;
         drop(held);
         Ok(())
     })
@@ -210,14 +210,14 @@ async fn a_value_past_its_end_is_caught() {
         let lifetime = Duration::from_secs(6);
         world.strict.access_ttl(&credential.client, lifetime).await;
         world.rotate(&credential).await;
-        minted(&world, &credential, status.generation, BOUND).await?;
+        minted(&world, &credential, status.generation, WAIT_TIMEOUT).await?;
         // The issuer is down for longer than the lifetime of the value.
         let down = Fault {
             client: Some(credential.client.clone()),
             ..Fault::everybody(Mode::status(503))
         };
         world.strict.fault(down).await;
-        sleep(lifetime + SHOWS).await;
+        sleep(lifetime + DEFECT_DURATION).await;
         world
             .strict
             .handle()

@@ -100,7 +100,7 @@ impl Interceptor for CallMetadata {
 struct Bearer(Option<MetadataValue<Ascii>>);
 
 impl Bearer {
-    fn of(path: Option<&Path>) -> Result<Self> {
+    fn read(path: Option<&Path>) -> Result<Self> {
         let Some(path) = path else {
             return Ok(Self(None));
         };
@@ -127,7 +127,7 @@ impl Gateways {
 
     /// Creates the clients, without connecting.
     pub fn new(args: &ClientArgs) -> Result<Self> {
-        let bearer = Bearer::of(args.admin_token_file.as_deref())?;
+        let bearer = Bearer::read(args.admin_token_file.as_deref())?;
 
         let mut endpoints = Vec::new();
         for url in &args.gateway {
@@ -315,7 +315,7 @@ impl Gateways {
                 Ok(channel) => {
                     let unreadable =
                         |e| explain(&gateway.url, &Status::unauthenticated(format!("{e}")));
-                    let bearer = Bearer::of(self.token_file.as_deref()).map_err(unreadable)?;
+                    let bearer = Bearer::read(self.token_file.as_deref()).map_err(unreadable)?;
                     let added = CallMetadata {
                         bearer,
                         min_position: self.written.load(Ordering::Relaxed),

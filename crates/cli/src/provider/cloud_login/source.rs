@@ -33,7 +33,7 @@ pub(in crate::provider) struct LoginSource<'a> {
 
 impl<'a> LoginSource<'a> {
     /// Recognizes the cloud by the ways in which the profile mints.
-    pub(in crate::provider) fn of(
+    pub(in crate::provider) fn for_profile(
         profile: &'a Profile,
         settings: &BTreeMap<String, String>,
         scopes: &[String],

@@ -66,7 +66,7 @@ pub(super) async fn discover(
         ));
     }
 
-    let rules = IssuerRules::of(issuer);
+    let rules = IssuerRules::for_issuer(issuer);
     let has_user = draft.spec.strategy == Strategy::OAuth2RefreshToken;
     if has_user && flow == Flow::Redirect && !found.has_pkce() && !rules.has_pkce() {
         let methods = &issuer.code_challenge_methods_supported;

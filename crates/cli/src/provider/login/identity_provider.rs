@@ -80,7 +80,7 @@ pub(super) async fn log_in(
 
     let mut request = LoginRequest::default();
     request.scopes.push("openid".to_owned());
-    let rules = IssuerRules::of(&provider);
+    let rules = IssuerRules::for_issuer(&provider);
     rules.ask_for_offline_access(&mut request.scopes);
     let parameters = rules.page_parameters(&request.scopes);
     request.rules.parameters.extend(parameters);

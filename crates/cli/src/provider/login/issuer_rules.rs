@@ -22,7 +22,7 @@ pub(super) struct IssuerRules<'a> {
 }
 
 impl<'a> IssuerRules<'a> {
-    pub(super) fn of(metadata: &'a IssuerMetadata) -> Self {
+    pub(super) fn for_issuer(metadata: &'a IssuerMetadata) -> Self {
         let known = KnownIssuer::at(&metadata.token_endpoint);
         let login = known.and_then(|issuer| {
             let catalog = evermint_profiles::catalog();
@@ -162,7 +162,7 @@ mod tests {
             ),
         ] {
             let metadata = issuer(endpoint);
-            let rules = IssuerRules::of(&metadata);
+            let rules = IssuerRules::for_issuer(&metadata);
 
             let mut scopes = words("read offline_access");
             rules.ask_for_offline_access(&mut scopes);

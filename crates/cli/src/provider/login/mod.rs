@@ -278,7 +278,7 @@ async fn in_browser(
         }
     };
 
-    let issuer = ExpectedIssuer::of(&plan.config, &plan.page, &plan.token_url);
+    let issuer = ExpectedIssuer::from_settings(&plan.config, &plan.page, &plan.token_url);
     let login = BrowserLogin::start(redirect.uri.to_string(), request)?.at(Some(issuer));
     let client_id = plan
         .material

@@ -42,7 +42,7 @@ impl Tx<'_> {
         if refresh.config.strategy != wanted.narrowing.strategy {
             return Err(Refusal::EpochMismatch);
         }
-        let others = derived::of(self.state, &parent.id);
+        let others = derived::children(self.state, &parent.id);
         let others = others
             .filter(|child| !child.is_spare() && child.narrowing() != Some(&wanted.narrowing));
         let what = "different narrowings of one credential";
@@ -58,7 +58,7 @@ impl Tx<'_> {
         let key = wanted.key.base();
         let parent = self.credential(&CredentialId { provider, key })?;
         self.drop_spares(&parent.id, SPARES_MAX);
-        let equal = derived::of(self.state, &parent.id)
+        let equal = derived::children(self.state, &parent.id)
             .find(|child| child.narrowing() == Some(&wanted.narrowing));
         if let Some(child) = equal.cloned() {
             wanted.key = child.id.key.clone();
@@ -136,7 +136,7 @@ impl Tx<'_> {
 
     /// Removes the spare tokens of a family that are due for replacement, and all but the newest `kept`.
     pub(crate) fn drop_spares(&mut self, parent: &CredentialId, kept: usize) {
-        let spares = derived::of(self.state, parent).filter(|child| child.is_spare());
+        let spares = derived::children(self.state, parent).filter(|child| child.is_spare());
         let mut spares = Vec::from_iter(spares.cloned());
         spares.sort_by_key(|child| std::cmp::Reverse(child.touched));
         for (newer, child) in spares.iter().enumerate() {
@@ -233,7 +233,7 @@ impl Tx<'_> {
     /// The parent has minted, so the cause of earlier failures may be gone.
     fn retry_children(&mut self, parent: &Credential) {
         let strategy = parent.refresh.as_ref().map(|r| r.config.strategy);
-        let failing = derived::of(self.state, &parent.id)
+        let failing = derived::children(self.state, &parent.id)
             .filter(|child| child.narrowing().map(|n| n.strategy) == strategy)
             .filter(|child| child.refresh.iter().any(|r| r.failures > 0));
         let failing: Vec<_> = failing.map(|child| child.as_ref().clone()).collect();
@@ -259,7 +259,7 @@ impl Tx<'_> {
     }
 
     fn children(&self, parent: &CredentialId) -> Vec<Credential> {
-        let children = derived::of(self.state, parent).map(Arc::as_ref);
+        let children = derived::children(self.state, parent).map(Arc::as_ref);
         children.cloned().collect()
     }
 

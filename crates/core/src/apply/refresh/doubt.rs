@@ -96,7 +96,7 @@ impl Tx<'_> {
         let (settings, failures) = (self.settings(), refresh.failures.max(1));
         let served = served(credential);
         let backoff = refresh::retry_at(&settings, id, attempt, failures, now, served, 0);
-        refresh.due_at = match GraceWindow::of(self.state, refresh) {
+        refresh.due_at = match GraceWindow::after_lost_mint(self.state, refresh) {
             Some(window) if now <= window.last_start => window.limit(backoff, now),
             Some(_) | None => backoff,
         };
@@ -178,7 +178,7 @@ impl Tx<'_> {
 
     /// Moves the next mint after a failed retry: into the grace period, or after it to the end of the access token.
     pub(crate) fn keep_to_grace(&self, credential: &Credential, refresh: &mut Refresh) {
-        let Some(window) = GraceWindow::of(self.state, refresh) else {
+        let Some(window) = GraceWindow::after_lost_mint(self.state, refresh) else {
             return;
         };
         let (now, due_at) = (self.stamp.at, refresh.due_at);

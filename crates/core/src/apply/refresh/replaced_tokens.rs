@@ -63,7 +63,8 @@ impl Tx<'_> {
         }
 
         self.drop_spares(&parent.id, 0);
-        let children = derived::of(self.state, &parent.id).map(|child| Credential::clone(child));
+        let children =
+            derived::children(self.state, &parent.id).map(|child| Credential::clone(child));
         for mut child in Vec::from_iter(children) {
             if let Some(refresh) = child
                 .refresh

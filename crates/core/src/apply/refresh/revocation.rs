@@ -333,7 +333,7 @@ impl Tx<'_> {
                 && r.config.strategy == Strategy::OAuth2RefreshToken
                 && r.config.revocation.token != Some(TokenKind::Refresh)
         });
-        let children = derived::of(self.state, parent);
+        let children = derived::children(self.state, parent);
         children
             .filter_map(|child| self.of_derived(child, refresh))
             .collect()

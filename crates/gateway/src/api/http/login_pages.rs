@@ -144,13 +144,13 @@ fn stops_at(head: &Parts) -> Option<StartPage> {
 
 async fn open(visit: &mut Visit<'_>, link: &str) -> Result<Response, Error> {
     let (operations, head, link) = (visit.operations, visit.head, StepToken::parse(link)?);
-    let cookie = Cookie::of(operations, link.id);
+    let cookie = Cookie::for_login(operations, link.id);
     let browser = match cookie.read(head) {
         Some(known) => known,
         None => random()?,
     };
     let opened = with_leader(|| operations.open_link(&link, &*browser, stops_at(head))).await;
-    visit.view.app = App::of(&operations.replica.latest(), link.id);
+    visit.view.app = App::for_login(&operations.replica.latest(), link.id);
     // The link may have been opened although the answer of the leader is lost. The start page sets the cookie too, so
     // that its button can be pressed twice.
     if opened.as_ref().err().is_none_or(is_passing) {
@@ -174,8 +174,8 @@ async fn callback(visit: &mut Visit<'_>) -> Result<Response, Error> {
         }
     }
     let state = StepToken::parse(parameters.get("state").map_or("", String::as_str))?;
-    visit.view.app = App::of(&operations.replica.latest(), state.id);
-    let cookie = Cookie::of(operations, state.id);
+    visit.view.app = App::for_login(&operations.replica.latest(), state.id);
+    let cookie = Cookie::for_login(operations, state.id);
     let browser = cookie.read(head).ok_or_else(|| {
         let message = "this authorization has expired, was already completed, or did not begin \
                        in this browser; allow cookies for this site, and ask for a new link";
@@ -227,7 +227,7 @@ struct Cookie {
 }
 
 impl Cookie {
-    fn of(operations: &Operations, login: LoginId) -> Self {
+    fn for_login(operations: &Operations, login: LoginId) -> Self {
         let is_secure = operations
             .redirect_uri()
             .is_none_or(|uri| !uri.starts_with("http:"));

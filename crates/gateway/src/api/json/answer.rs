@@ -40,7 +40,7 @@ pub(super) struct Messages {
 impl Messages {
     /// # Errors
     /// The status of a call that failed at once.
-    pub(super) fn of(response: Response) -> Result<Self, Status> {
+    pub(super) fn from_response(response: Response) -> Result<Self, Status> {
         check(response.headers())?;
         Ok(Self {
             body: response.into_body(),
@@ -107,7 +107,7 @@ pub(super) async fn of(binding: &Binding, grpc: Response) -> Response {
 }
 
 async fn succeed(binding: &Binding, grpc: Response) -> Result<Response, Status> {
-    let mut messages = Messages::of(grpc)?;
+    let mut messages = Messages::from_response(grpc)?;
     if let Some(field) = &binding.download {
         let first = messages.one().await?;
         return Ok(download(field.clone(), first, messages));
@@ -154,7 +154,7 @@ fn download(field: FieldDescriptor, first: Bytes, rest: Messages) -> Response {
 /// The answer for an error: the form of the other HTTP paths, with the invalid fields.
 pub(super) fn refuse(status: &Status) -> Response {
     let text = |key: &str| status.metadata().get(key).and_then(|v| v.to_str().ok());
-    let reason = text(REASON).unwrap_or(Reason::of(status.code()).as_str());
+    let reason = text(REASON).unwrap_or(Reason::from_code(status.code()).as_str());
     let mut body = json!({"error": reason, "error_description": status.message()});
     let fields = field_errors(status);
     if !fields.is_empty() {

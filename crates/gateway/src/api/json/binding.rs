@@ -13,7 +13,8 @@ pub(super) static BINDINGS: LazyLock<Vec<Binding>> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(evermint_proto::FILE_DESCRIPTOR_SET);
     let pool = pool.expect("the build has made the descriptors");
     let rows = policy::METHODS.iter();
-    rows.filter_map(|row| Binding::of(&pool, row)).collect()
+    rows.filter_map(|row| Binding::for_method(&pool, row))
+        .collect()
 });
 
 /// A method as HTTP requests call it.
@@ -30,7 +31,7 @@ pub(super) struct Binding {
 }
 
 impl Binding {
-    fn of(pool: &DescriptorPool, policy: &'static MethodPolicy) -> Option<Self> {
+    fn for_method(pool: &DescriptorPool, policy: &'static MethodPolicy) -> Option<Self> {
         let (service, name) = policy.path[1..].split_once('/')?;
         let service = pool.get_service_by_name(service)?;
         let method = service.methods().find(|method| method.name() == name)?;

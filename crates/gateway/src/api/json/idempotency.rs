@@ -77,7 +77,7 @@ async fn once(
             return Ok(response);
         }
     };
-    let result: Result<Bytes, Status> = match Messages::of(grpc(request).await) {
+    let result: Result<Bytes, Status> = match Messages::from_response(grpc(request).await) {
         Ok(mut messages) => messages.one().await,
         Err(status) => Err(status),
     };

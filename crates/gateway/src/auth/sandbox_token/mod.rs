@@ -168,7 +168,9 @@ impl SandboxClaims {
     /// Whether the token may be used on a connection that presented `certificate`.
     pub(super) fn fits(&self, certificate: Option<&[u8]>) -> bool {
         let bound = self.signed.and_then(|signed| signed.chain.certificate);
-        bound.is_none_or(|bound| certificate.is_some_and(|der| Thumbprint::of(der) == bound))
+        bound.is_none_or(|bound| {
+            certificate.is_some_and(|der| Thumbprint::of_certificate(der) == bound)
+        })
     }
 
     /// Checks that the token has not expired and was not revoked. `now` is the cluster clock.

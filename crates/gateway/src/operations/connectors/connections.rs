@@ -127,7 +127,7 @@ impl Operations {
         let (mut fields, mut imported) = (RequestValidator::default(), Vec::new());
         let (mut users, mut plan) = (BTreeMap::new(), ApplyPlan::default());
         let found = self.profile_of(&connector);
-        let rules = UserSettings::of(
+        let rules = UserSettings::for_connector(
             &state,
             found.as_ref().map(CatalogEntry::profile),
             &connector,

@@ -26,7 +26,7 @@ const STOP_WAIT: Duration = Duration::from_secs(4);
 const LEADER_WAIT: Duration = Duration::from_secs(3);
 
 /// Time after which a reader asks for a mint again.
-const REPEAT: Duration = Duration::from_secs(1);
+const DEMAND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval between searches for expired tokens, and the least time since their expiry.
 const DROP_EVERY: Duration = Duration::from_secs(60);
@@ -66,13 +66,13 @@ impl Operations {
                     Ok(answer) => drop(operations.replica.reach(answer.position).await),
                     Err(error) => {
                         tracing::debug!(%error, "cannot schedule the mint of a connection yet");
-                        tokio::time::sleep(REPEAT / 2).await;
+                        tokio::time::sleep(DEMAND_INTERVAL / 2).await;
                     }
                 }
                 operations.demands().remove(&id);
             });
         }
-        Some(REPEAT)
+        Some(DEMAND_INTERVAL)
     }
 
     /// The parent that has to mint before the narrowed `credential` can.
@@ -119,11 +119,11 @@ impl Operations {
             let Some(credential) = waits.filter(|_| has_time) else {
                 return;
             };
-            let again = self.demand(credential).unwrap_or(REPEAT);
+            let again = self.demand(credential).unwrap_or(DEMAND_INTERVAL);
             let next = Position(state.meta.position.0 + 1);
             drop(state);
             tokio::select! {
-                _ = view.reached(next, left.min(again).min(REPEAT)) => {}
+                _ = view.reached(next, left.min(again).min(DEMAND_INTERVAL)) => {}
                 () = &mut stopped => return,
             }
         }

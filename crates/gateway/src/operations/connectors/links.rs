@@ -104,7 +104,11 @@ impl Operations {
         }
         let (state, found) = (self.state(), self.profile_of(connector));
         let connection = state.connection(connector.id, &user);
-        let rules = UserSettings::of(&state, found.as_ref().map(CatalogEntry::profile), connector);
+        let rules = UserSettings::for_connector(
+            &state,
+            found.as_ref().map(CatalogEntry::profile),
+            connector,
+        );
         let (mut fields, mut given) = (RequestValidator::default(), request.settings.clone());
         for name in request.settings.keys().filter(|name| rules.is_fixed(name)) {
             fields.problem(
@@ -289,7 +293,11 @@ impl Operations {
         };
         // The operator may have chosen one tenant since the link was made.
         let found = self.profile_of(connector);
-        let rules = UserSettings::of(&state, found.as_ref().map(CatalogEntry::profile), connector);
+        let rules = UserSettings::for_connector(
+            &state,
+            found.as_ref().map(CatalogEntry::profile),
+            connector,
+        );
         let at_link =
             self.connection_config(connector, template, &rules.tenant(&pending.choices.tenant))?;
         pending.check_client(Some(&at_link))?;

@@ -39,7 +39,11 @@ pub(super) struct UserSettings<'a> {
 }
 
 impl<'a> UserSettings<'a> {
-    pub(super) fn of(state: &State, profile: Option<&'a Profile>, connector: &'a Provider) -> Self {
+    pub(super) fn for_connector(
+        state: &State,
+        profile: Option<&'a Profile>,
+        connector: &'a Provider,
+    ) -> Self {
         let tenancy = profile
             .map(|profile| tenancy(state, profile, connector))
             .unwrap_or_default();

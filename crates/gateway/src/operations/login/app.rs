@@ -25,7 +25,7 @@ pub(super) fn tagged(random: u32, of: ProviderId) -> u64 {
 
 impl App {
     /// `None` for the login of an operator, and if the id fits no connector or several.
-    pub(crate) fn of(state: &State, login: LoginId) -> Option<Self> {
+    pub(crate) fn for_login(state: &State, login: LoginId) -> Option<Self> {
         let first = u128::from(login.random) << OMITTED;
         let fitting = state
             .providers

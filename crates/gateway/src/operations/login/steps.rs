@@ -231,7 +231,7 @@ impl Operations {
             .wanted
             .iter()
             .filter_map(|value| found.as_ref()?.profile().wanted_value(value, &settings));
-        let issuer = ExpectedIssuer::of(&settings, &login.page, &client.0);
+        let issuer = ExpectedIssuer::from_settings(&settings, &login.page, &client.0);
         let wanted = wanted.collect();
         Ok(Pending {
             target,

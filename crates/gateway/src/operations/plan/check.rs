@@ -47,7 +47,11 @@ impl Planner<'_> {
         let keyless = || {
             Some(
                 profile?
-                    .minted_with(Identity::of(&request.material)?, key.as_ref(), &[])?
+                    .minted_with(
+                        Identity::from_material(&request.material)?,
+                        key.as_ref(),
+                        &[],
+                    )?
                     .1
                     .strategy,
             )

@@ -45,7 +45,7 @@ pub(crate) enum Token {
 
 impl PlannedRefresh {
     pub(crate) fn refresh_token(&self) -> Option<Secret> {
-        refresh_token::of(&self.plan.secrets)
+        refresh_token::from_material(&self.plan.secrets)
             .filter(|_| self.plan.config.strategy.has_lasting_grant())
     }
 
@@ -338,7 +338,9 @@ impl Planner<'_> {
             Token::Kept
         } else if !self.state.has(Feature::GrantTrials) {
             Token::New
-        } else if refresh_token::of(&new.stored).is_some_and(|s| s.expose() == given.expose()) {
+        } else if refresh_token::from_material(&new.stored)
+            .is_some_and(|s| s.expose() == given.expose())
+        {
             Token::Stored
         } else if prints()?.into_iter().any(|token| old.has_spent(token)) {
             Token::Spent
@@ -472,7 +474,7 @@ pub(crate) fn has_grant(provider: &Provider, credential: &Credential) -> bool {
 
 /// Whether the material has a refresh token, and not only the access token of its login.
 pub(crate) fn has_refresh_token(secrets: &Secrets) -> bool {
-    refresh_token::of(secrets)
+    refresh_token::from_material(secrets)
         .is_some_and(|token| !matches!(LoginMaterial::parse(&token), LoginMaterial::AccessToken(_)))
 }
 

@@ -33,9 +33,10 @@ impl Planner<'_> {
             .change
             .refreshes
             .first()
-            .and_then(|r| Identity::of(&r.material));
-        of_refresh
-            .or_else(|| Identity::of(&self.change.config).filter(|_| !self.is_setting(IDENTITY)))
+            .and_then(|r| Identity::from_material(&r.material));
+        of_refresh.or_else(|| {
+            Identity::from_material(&self.change.config).filter(|_| !self.is_setting(IDENTITY))
+        })
     }
 
     fn is_setting(&self, name: &str) -> bool {
@@ -74,7 +75,10 @@ impl Planner<'_> {
         spec: Option<&RefreshSpec>,
         mut stored: RefreshRequest,
     ) -> RefreshRequest {
-        let (old, new) = (Identity::of(&stored.material), self.asked_identity());
+        let (old, new) = (
+            Identity::from_material(&stored.material),
+            self.asked_identity(),
+        );
         let of_refresh = self
             .change
             .refreshes
@@ -140,7 +144,10 @@ impl Planner<'_> {
         request: &mut RefreshRequest,
         settings: &mut BTreeMap<String, String>,
     ) -> Result<(), Error> {
-        let Some(identity) = self.asked_identity().or(Identity::of(&request.material)) else {
+        let Some(identity) = self
+            .asked_identity()
+            .or(Identity::from_material(&request.material))
+        else {
             return Ok(());
         };
         let unfit = || {
@@ -220,7 +227,7 @@ impl Planner<'_> {
         provider: &Provider,
         config: &mut RefreshConfig,
     ) -> Option<String> {
-        let identity = Identity::of(&config.material)
+        let identity = Identity::from_material(&config.material)
             .filter(|_| !RefreshRequest::needs_no_profile(config.strategy))?;
 
         // Trusts name the subject, so it outlasts a rename.

@@ -112,7 +112,7 @@ impl Planner<'_> {
         };
 
         let mut users = Vec::new();
-        for child in derived::of(self.state, &new.id) {
+        for child in derived::children(self.state, &new.id) {
             let Some(narrowing) = child
                 .narrowing()
                 .filter(|n| n.strategy == old.config.strategy)

@@ -32,7 +32,7 @@ pub(crate) enum LongLived {
 
 impl LongLived {
     /// Returns the kind of a value; `None` for a token, an API key, or other values that may be served.
-    pub(crate) fn of(value: &str) -> Option<Self> {
+    pub(crate) fn recognize(value: &str) -> Option<Self> {
         let text = plain_text(value);
         let text = text.trim();
         if let Some(file) = GoogleFile::read(text) {
@@ -90,7 +90,7 @@ impl LongLived {
     fn strategies(self) -> Vec<(Strategy, &'static str)> {
         let all: &[(Strategy, &'static str)] = match self {
             Self::GoogleFile(strategy) => {
-                let kind = GoogleFileType::of(strategy);
+                let kind = GoogleFileType::for_strategy(strategy);
                 return Vec::from_iter(kind.map(|kind| (strategy, kind.material)));
             }
             Self::PrivateKey => &[
@@ -251,7 +251,7 @@ pub(crate) fn public_text(field: &str, value: String) -> Result<String, FieldErr
         let problem = "is a number that a template or a spreadsheet has rounded; put it in quotes there, and give all of its digits";
         return Err(FieldError::new(field, problem));
     }
-    let found = match LongLived::of(&value) {
+    let found = match LongLived::recognize(&value) {
         None | Some(LongLived::AwsKey | LongLived::IbmApiKey) => return Ok(value),
         Some(found) => found,
     };
@@ -345,7 +345,7 @@ mod tests {
             ("é".repeat(20), None),
             (String::new(), None),
         ] {
-            assert_eq!(LongLived::of(&value), expected, "{value}");
+            assert_eq!(LongLived::recognize(&value), expected, "{value}");
         }
     }
 

@@ -134,7 +134,7 @@ pub(crate) fn plan(
     change: &Change,
     permissions: Permissions,
 ) -> Result<Planned, Error> {
-    let intent = Intent::of(change.mode);
+    let intent = Intent::for_mode(change.mode);
     let workspace = &subject.workspace;
     let stored = find(state, subject, change, intent.target)?;
 
@@ -175,7 +175,7 @@ pub(crate) fn plan(
         }
     };
 
-    let found = ports.catalog.of(state, workspace, &provider.kind);
+    let found = ports.catalog.for_type(state, workspace, &provider.kind);
     let planner = Planner {
         state,
         ports,

@@ -65,7 +65,7 @@ pub(super) struct Removals<'a> {
 }
 
 impl Intent {
-    pub(super) fn of(mode: Mode) -> Self {
+    pub(super) fn for_mode(mode: Mode) -> Self {
         let patch = Self {
             target: Target::Existing,
             omitted: Omitted::Kept,

@@ -41,7 +41,7 @@ impl Planner<'_> {
             }
 
             if !self.change.allow_long_lived
-                && let Some(kind) = LongLived::of(given.text())
+                && let Some(kind) = LongLived::recognize(given.text())
                 && let Some(command) =
                     kind.advice(provider.name.as_str(), self.profile, &self.ports.catalog)
             {

@@ -1,7 +1,7 @@
 //! Collects the reads of OAuth clients for the audit trail, so that no read waits for a write.
 //!
 //! The first read of a token by a client from an address is written within seconds. Later ones are counted, and
-//! written as one record after [`FOLD`].
+//! written as one record after [`RECORD_INTERVAL`].
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -22,7 +22,7 @@ use crate::operations::Operations;
 const RECORD_EVERY: Duration = Duration::from_secs(2);
 
 /// Shortest time between two records of one group.
-const FOLD: Duration = Duration::from_secs(600);
+const RECORD_INTERVAL: Duration = Duration::from_secs(600);
 
 /// With more groups, reads from new addresses are counted without the address.
 const GROUPS_MAX: usize = 65_536;
@@ -85,7 +85,7 @@ impl ReadGroups {
         for (key, count) in counts {
             if let Some(group) = groups.get_mut(&key) {
                 group.reads.count = group.reads.count.saturating_sub(count);
-                group.due = now + FOLD;
+                group.due = now + RECORD_INTERVAL;
             }
         }
     }

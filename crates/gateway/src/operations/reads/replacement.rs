@@ -24,7 +24,7 @@ impl Operations {
         let provider = state.providers.get(&credential.id.provider);
         let provider = provider.filter(|_| credential.refresh.is_some());
         let catalog = &self.ports.catalog;
-        let found = provider.and_then(|p| catalog.of(state, &p.workspace, &p.kind));
+        let found = provider.and_then(|p| catalog.for_type(state, &p.workspace, &p.kind));
         found.is_some_and(|found| found.profile().ends_old_token(credential))
     }
 }

@@ -19,7 +19,7 @@ use crate::names;
 use crate::operations::Operations;
 
 /// Default time limit.
-const TIME: Duration = Duration::from_secs(20);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Longest time limit.
 const TIME_MAX: Duration = Duration::from_secs(60);
 
@@ -141,7 +141,8 @@ impl Operations {
         explain: bool,
     ) -> Result<DryRun, Error> {
         self.replica.check_staleness()?;
-        let until = Instant::now() + timeout.map_or(TIME, |timeout| timeout.min(TIME_MAX));
+        let until =
+            Instant::now() + timeout.map_or(DEFAULT_TIMEOUT, |timeout| timeout.min(TIME_MAX));
         let slot = tokio::time::timeout_at(until, self.dry_runs.acquire()).await;
         let Ok(Ok(_slot)) = slot else {
             return Err(error::busy());

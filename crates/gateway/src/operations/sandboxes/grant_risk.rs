@@ -31,7 +31,7 @@ impl Operations {
                 .narrow
                 .grant
                 .is_some();
-        let is_first = !derived::of(before, &parent.id).any(|child| child.borrows_tickets());
+        let is_first = !derived::children(before, &parent.id).any(|child| child.borrows_tickets());
         (is_first && !is_known).then(|| {
             format!(
                 "this narrowing uses the refresh token of provider {}: some issuers then narrow \

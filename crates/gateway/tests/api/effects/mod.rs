@@ -196,7 +196,7 @@ fn objects(state: &State, workspace: &str) -> impl PartialEq + use<> {
                 .filter(|l| l.workspace == workspace)
                 .cloned(),
         ),
-        Vec::from_iter(state.webhooks.of(&workspace).cloned()),
+        Vec::from_iter(state.webhooks.in_workspace(&workspace).cloned()),
         Vec::from_iter(state.profiles_in(Scope::Workspace(workspace)).cloned()),
     )
 }

@@ -150,23 +150,23 @@ pub(super) fn dead_grant(error: &IssuerError) -> Option<DeadGrant> {
     let texts = [&error.code, &error.subtype].map(String::as_str);
     // Codes can contain dots, sentences end with one and a space.
     let sentences = error.description.split(". ").chain(texts);
-    let said = sentences.filter_map(|text| Words::of(text).dead_grant());
+    let said = sentences.filter_map(|text| Words::split(text).dead_grant());
     let listed = CODES.contains(&&*code).then_some(DeadGrant::Implied);
     said.chain(listed).max()
 }
 
 /// Whether the answer says that the failure passes, whatever its code.
 pub(super) fn is_temporary(error: &IssuerError) -> bool {
-    let said = Words::of(&error.description);
+    let said = Words::split(&error.description);
     let is_ended = said.has(REFRESH_TOKEN) && said.has(&["revoked", "invalid"]);
-    (said.has(TEMPORARY) && !is_ended) || Words::of(&error.code).has(TEMPORARY)
+    (said.has(TEMPORARY) && !is_ended) || Words::split(&error.code).has(TEMPORARY)
 }
 
 /// A text in lower case, with one space before and after each word. `RefreshToken` and `refresh_token` are two words.
 struct Words(String);
 
 impl Words {
-    fn of(text: &str) -> Self {
+    fn split(text: &str) -> Self {
         let mut words = String::from(" ");
         let mut follows_lower = false;
         for c in text.replace("n't", " not").chars() {

@@ -85,7 +85,7 @@ impl ErrorClassifier<'_> {
         meaning: Option<FailureClass>,
     ) -> Failure {
         let status = answer.status.as_u16();
-        let body = ErrorBody::of(answer);
+        let body = ErrorBody::from_response(answer);
         let known = self.known(answer, &body);
         let mut class = match (status, why) {
             (200..=299, UnusableResponse::Problem(_)) => self
@@ -117,7 +117,7 @@ impl ErrorClassifier<'_> {
             FailureClass::GrantRefused | FailureClass::ConfigRefused
         );
         if is_final && self.is_of_proof(status, &body.error.code) {
-            match (self.proof, Skew::of(answer)) {
+            match (self.proof, Skew::from_response(answer)) {
                 // The next assertion uses the issuer's clock.
                 (Proof::Timestamped, Some(skew)) => {
                     class = FailureClass::Transient;
@@ -147,7 +147,7 @@ impl ErrorClassifier<'_> {
 
     /// The issuer's error code; empty if there is none.
     pub(crate) fn code(&self, answer: &IssuerResponse) -> String {
-        ErrorBody::of(answer).error.code
+        ErrorBody::from_response(answer).error.code
     }
 
     /// Whether the issuer rejects the client itself, independent of the grant.
@@ -296,7 +296,7 @@ struct ErrorBody {
 }
 
 impl ErrorBody {
-    fn of(answer: &IssuerResponse) -> Self {
+    fn from_response(answer: &IssuerResponse) -> Self {
         let body = answer.body.as_ref().map_or(&[][..], |body| &body[..]);
         if let Some(body) = aws::parse_body(body) {
             return body;

@@ -159,7 +159,7 @@ impl Transport {
         endpoint: &CheckedEndpoint,
     ) -> Result<(&reqwest::Client, String), NoAnswer> {
         let name = endpoint.url.host_str().unwrap_or_default();
-        let Some(proxy) = self.proxies.of(name) else {
+        let Some(proxy) = self.proxies.for_host(name) else {
             return Ok((&self.client, endpoint.authority.clone()));
         };
 
@@ -180,7 +180,7 @@ impl Transport {
     /// The limiter of an endpoint's issuer; `None` if the endpoint is not allowed.
     pub(crate) fn limiter(&self, url: &str) -> Option<Arc<IssuerLimiter>> {
         let endpoint = self.rules.resolve_override(url).ok()?;
-        Some(self.limiters.of(&endpoint.authority))
+        Some(self.limiters.for_issuer(&endpoint.authority))
     }
 
     /// Waits until the issuer admits the request, unless it did so before the ticket.
@@ -189,7 +189,7 @@ impl Transport {
         issuer: &str,
         limiters: &IssuerLimiters,
     ) -> Result<IssuerPermit, NoAnswer> {
-        let limiter = limiters.of(issuer);
+        let limiter = limiters.for_issuer(issuer);
         let admission = deadline
             .admission()
             .and_then(|a| a.downcast::<IssuerPermit>().ok());

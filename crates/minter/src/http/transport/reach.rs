@@ -26,7 +26,10 @@ impl Transport {
         let late = || unsent(format!("{} did not answer in time", endpoint.authority));
 
         let max_wait = deadline.remaining() / 2;
-        let admission = self.limiters.of(&issuer).enter_after_probe(max_wait);
+        let admission = self
+            .limiters
+            .for_issuer(&issuer)
+            .enter_after_probe(max_wait);
         let permit = within_deadline(deadline, admission)
             .await
             .ok_or_else(late)?

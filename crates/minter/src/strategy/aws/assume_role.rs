@@ -106,7 +106,7 @@ impl CredentialRefresher for AwsStsAssumeRole {
             return attempt.host_token(&HostRequest::Aws).await;
         }
 
-        let key = AccessKey::of(attempt).await?;
+        let key = AccessKey::for_attempt(attempt).await?;
         let url = aws::url(attempt);
         let mut form = aws::form(attempt, "AssumeRole");
         form.add_some("ExternalId", attempt.material.get(EXTERNAL_ID));
@@ -134,7 +134,7 @@ pub(crate) struct AccessKey {
 }
 
 impl AccessKey {
-    pub(crate) async fn of(attempt: &Attempt<'_>) -> Result<Self, Failure> {
+    pub(crate) async fn for_attempt(attempt: &Attempt<'_>) -> Result<Self, Failure> {
         if !attempt.uses(Identity::Host) {
             return Self::from_keys(attempt, &attempt.material, None);
         }

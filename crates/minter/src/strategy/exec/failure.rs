@@ -55,7 +55,7 @@ impl CommandFailure<'_> {
     pub(super) fn exited(&self, result: &CommandOutput) -> Failure {
         let problem = format!("failed ({}): {}", result.status, self.error_line(result));
 
-        let tool = CloudTool::of(self.line);
+        let tool = CloudTool::run_by(self.line);
         if let Some(tool) = tool.filter(|tool| tool.asks_for_login(&result.errors)) {
             let login = tool.login_command(self.line, &result.errors);
             let remedy = format!("log in again with `{login}`");
@@ -84,7 +84,7 @@ impl CommandFailure<'_> {
     /// The command printed the token of another account than the `expected` one.
     pub(super) fn other_account(&self, expected: &str) -> Failure {
         let problem = format!("printed a token that does not belong to {expected}");
-        let login = CloudTool::of(self.line)
+        let login = CloudTool::run_by(self.line)
             .map(|tool| format!(" with `{}`", tool.login_command(self.line, "")))
             .unwrap_or_default();
         let remedy = format!(
@@ -96,7 +96,7 @@ impl CommandFailure<'_> {
 
     /// The remedy when nothing shows whether the login has ended.
     fn uncertain_remedy(&self, errors: &str) -> String {
-        match CloudTool::of(self.line) {
+        match CloudTool::run_by(self.line) {
             Some(tool) => format!(
                 "check that {} works on the replica's host; if its login has ended, run `{}`",
                 tool.program(),

@@ -91,7 +91,7 @@ struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    fn of(material: &Material<'a>) -> Result<Self, Failure> {
+    fn from_material(material: &Material<'a>) -> Result<Self, Failure> {
         if let Some(text) = material.get(FILE) {
             let file = UserFile::parse(text).map_err(|p| bad_material(FILE, &p))?;
             return Ok(Self {
@@ -150,7 +150,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
     }
 
     fn grant_tokens(&self, setup: &Setup<'_>) -> Result<Vec<Secret>, Failure> {
-        Ok(vec![User::of(&setup.material)?.refresh_token])
+        Ok(vec![User::from_material(&setup.material)?.refresh_token])
     }
 
     /// Google requires no client authentication for revocations.
@@ -171,7 +171,7 @@ impl CredentialRefresher for GoogleAuthorizedUser {
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
-        let user = User::of(&attempt.material)?;
+        let user = User::from_material(&attempt.material)?;
 
         let mut form = EncodedForm::new("refresh_token");
         let authorization =

@@ -207,7 +207,7 @@ impl ExternalAccount {
         }
     }
 
-    fn of(material: &Material<'_>) -> Result<Self, Failure> {
+    fn from_material(material: &Material<'_>) -> Result<Self, Failure> {
         let mut account = match material.get(FILE) {
             Some(text) => Self::parse(text).map_err(|problem| bad_material(FILE, &problem))?,
             None => Self {
@@ -421,7 +421,7 @@ impl ExternalAccount {
         let source = &self.credential_source;
         if source.environment_id.is_some() {
             return Ok((
-                self.aws_identity(attempt, &AccessKey::of(attempt).await?)?,
+                self.aws_identity(attempt, &AccessKey::for_attempt(attempt).await?)?,
                 Proof::Timestamped,
             ));
         }
@@ -485,7 +485,7 @@ impl CredentialRefresher for GoogleExternalAccount {
     }
 
     fn endpoints(&self, setup: &Setup<'_>) -> Vec<(&'static str, String)> {
-        let Ok(account) = ExternalAccount::of(&setup.material) else {
+        let Ok(account) = ExternalAccount::from_material(&setup.material) else {
             return Vec::new();
         };
         let federates = !matches!(account.host_request(setup), Some(HostRequest::Google(_)));
@@ -503,7 +503,7 @@ impl CredentialRefresher for GoogleExternalAccount {
         };
         let mut errors = material.check_either(FILE, needed, &[AUDIENCE, TOKEN_TYPE]);
 
-        if let Ok(account) = ExternalAccount::of(material) {
+        if let Ok(account) = ExternalAccount::from_material(material) {
             let endpoints = self.endpoints(setup).into_iter();
             errors.extend(endpoints.filter_map(|e| google::check_endpoint(setup, &e)));
 
@@ -522,13 +522,13 @@ impl CredentialRefresher for GoogleExternalAccount {
     }
 
     fn host_request(&self, setup: &Setup<'_>) -> Option<HostRequest> {
-        ExternalAccount::of(&setup.material)
+        ExternalAccount::from_material(&setup.material)
             .ok()?
             .host_request(setup)
     }
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
-        let account = ExternalAccount::of(&attempt.material)?;
+        let account = ExternalAccount::from_material(&attempt.material)?;
 
         // Check both endpoints before anything is sent.
         let impersonation = google::checked_impersonation(attempt, FILE, account.impersonation())?;

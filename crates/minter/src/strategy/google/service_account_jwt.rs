@@ -108,7 +108,7 @@ struct SigningAccount<'a> {
 }
 
 impl<'a> SigningAccount<'a> {
-    fn of(material: &Material<'a>) -> Result<Self, Failure> {
+    fn from_material(material: &Material<'a>) -> Result<Self, Failure> {
         if let Some(text) = material.get(KEY_FILE) {
             let bad = |problem: String| bad_material(KEY_FILE, &problem);
             let file = KeyFile::parse(text).map_err(bad)?;
@@ -209,7 +209,7 @@ impl CredentialRefresher for GoogleServiceAccountJwt {
 
     async fn refresh(&self, attempt: &Attempt<'_>) -> Result<Minted, Failure> {
         let material = &attempt.material;
-        let account = SigningAccount::of(material)?;
+        let account = SigningAccount::from_material(material)?;
         if account.is_foreign {
             return self_signed(attempt, &account);
         }

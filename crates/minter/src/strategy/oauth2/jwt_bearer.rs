@@ -114,7 +114,7 @@ fn claims(text: &str) -> Result<Map<String, Value>, String> {
 fn sign(setup: &Setup<'_>, url: &str) -> Result<Zeroizing<String>, Failure> {
     let material = &setup.material;
     let bad = |name: &'static str| move |problem: String| bad_material(name, &problem);
-    let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM])
+    let signer = AssertionSigner::from_material(material, [KEY, KEY_ID, ALGORITHM])
         .map_err(|e| bad_material(&e.field, &e.problem))?;
 
     let lifetime = material.get(LIFETIME).map(lifetime).transpose();
@@ -161,7 +161,7 @@ impl CredentialRefresher for OAuth2JwtBearer {
         }
 
         // An invalid key is reported by the check of its own field.
-        let signer = AssertionSigner::of(material, [KEY, KEY_ID, ALGORITHM]);
+        let signer = AssertionSigner::from_material(material, [KEY, KEY_ID, ALGORITHM]);
         let is_key = || (material.get(KEY)).is_some_and(|key| AssertionSigner::check(key).is_ok());
         errors.extend(signer.err().filter(|error| error.field != KEY || is_key()));
 

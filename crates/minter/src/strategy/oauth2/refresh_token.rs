@@ -16,7 +16,7 @@ use crate::context::{Attempt, Setup};
 use crate::login::account;
 use crate::login::code;
 use crate::material::{FieldError, MaterialField, StrategySchema};
-use crate::oauth::exchange::{ExchangeRequest, ask, exchange, tokens_of};
+use crate::oauth::exchange::{ExchangeRequest, exchange, read_tokens, send_as_client};
 use crate::oauth::sole_token;
 use crate::oauth::{client, entra};
 use crate::strategy::interface::CredentialRefresher;
@@ -101,14 +101,14 @@ impl CredentialRefresher for OAuth2RefreshToken {
 
         let first = request(attempt, old, first_scope).await?;
         let classifier = attempt.classifier(&first.redactor, first.proof);
-        let (answer, is_other) = ask(attempt, &classifier, &first).await?;
-        let failure = match tokens_of(attempt, &first, &answer, is_other).await {
+        let (answer, secret_used) = send_as_client(attempt, &classifier, &first).await?;
+        let failure = match read_tokens(attempt, &first, &answer, secret_used).await {
             Ok(tokens) => {
                 // For an imported grant, this is the only chance to learn its account.
                 let account = answer
                     .body
                     .as_ref()
-                    .and_then(|body| account::of(body, &first.redactor));
+                    .and_then(|body| account::from_response(body, &first.redactor));
                 return Ok(Minted {
                     account,
                     ..tokens.renewing(REFRESH_TOKEN, old)

@@ -42,10 +42,10 @@ impl Services {
     }
 
     fn login_of(&self, state: &State, connector: &Provider) -> Login {
-        let found = self
-            .operations
-            .catalog()
-            .of(state, &connector.workspace, &connector.kind);
+        let found =
+            self.operations
+                .catalog()
+                .for_type(state, &connector.workspace, &connector.kind);
         let login = found.and_then(|found| {
             let (profile, template) = (found.profile(), state.sole_credential(connector)?);
             let tenancy = tenancy(state, profile, connector);

@@ -82,7 +82,7 @@ pub(crate) fn provider(
         config: provider.config.clone(),
         credentials: state
             .credentials_of(provider)
-            .map(|c| credential(state, c, &destinations.of(&c.id.key), now))
+            .map(|c| credential(state, c, &destinations.for_credential(&c.id.key), now))
             .collect(),
         labels: provider.labels.clone(),
         version: provider.version,

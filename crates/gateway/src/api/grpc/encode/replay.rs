@@ -14,7 +14,7 @@ pub(super) fn warn(
     status: &mut v1::RefreshStatus,
 ) -> Option<()> {
     let provider = state.providers.get(&credential.id.provider)?;
-    let found = catalog.of(state, &provider.workspace, &provider.kind)?;
+    let found = catalog.for_type(state, &provider.workspace, &provider.kind)?;
     let right = option(found.profile().corrected_replay(credential)?);
     let stored = option(credential.refresh.as_ref()?.config.replay);
     let cause = format!(

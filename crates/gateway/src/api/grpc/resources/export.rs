@@ -191,7 +191,7 @@ fn provider(
             declared.allow_long_lived |= secret
                 .as_ref()
                 .and_then(Secret::expose_str)
-                .and_then(LongLived::of)
+                .and_then(LongLived::recognize)
                 .is_some();
         }
     }
@@ -219,7 +219,7 @@ fn refresh(
 ) -> Option<v1::ConfigureRefreshRequest> {
     let found = operations
         .catalog()
-        .of(state, &provider.workspace, &provider.kind);
+        .for_type(state, &provider.workspace, &provider.kind);
     let mut request = stored_request(
         &*operations.ports.policy,
         found.as_ref().map(|found| found.profile()),

@@ -82,6 +82,6 @@ impl RequestValidator {
         if certificate.is_err() {
             self.problem(field, "contains no certificate in PEM");
         }
-        certificate.ok().map(|der| Thumbprint::of(&der))
+        certificate.ok().map(|der| Thumbprint::of_certificate(&der))
     }
 }

@@ -29,7 +29,7 @@ pub(crate) struct CallHistory {
 }
 
 impl CallHistory {
-    pub(super) fn of(sandbox: &Sandbox, agents: Vec<v1::CallReport>) -> Self {
+    pub(super) fn for_sandbox(sandbox: &Sandbox, agents: Vec<v1::CallReport>) -> Self {
         Self {
             workspace: sandbox.workspace.to_string(),
             name: sandbox.name.to_string(),

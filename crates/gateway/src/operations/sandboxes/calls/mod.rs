@@ -51,7 +51,7 @@ impl Operations {
         report: v1::CallReport,
     ) -> Result<(), Error> {
         let (sandbox, _) = self.readable_sandbox(call, sandbox).await?;
-        self.record_calls(CallHistory::of(&sandbox, vec![report]));
+        self.record_calls(CallHistory::for_sandbox(&sandbox, vec![report]));
         Ok(())
     }
 
@@ -146,7 +146,7 @@ impl Operations {
         }
         let state = self.state();
         let sandbox = state.sandbox_named(workspace, name);
-        let mut history = sandbox.map_or(wanted, |s| CallHistory::of(s, Vec::new()));
+        let mut history = sandbox.map_or(wanted, |s| CallHistory::for_sandbox(s, Vec::new()));
         for part in parts {
             if sandbox.is_none() || part.id == history.id {
                 history.merge(part);

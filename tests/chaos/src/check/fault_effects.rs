@@ -7,15 +7,15 @@ use super::seen::Seen;
 use crate::history::Event;
 
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
-    let bitten: BTreeSet<_> = seen
+    let effective: BTreeSet<_> = seen
         .lines
         .iter()
         .filter_map(|line| match line.event {
-            Event::FaultBites { fault, .. } => Some(fault),
+            Event::FaultTookEffect { fault, .. } => Some(fault),
             _ => None,
         })
         .collect();
-    let without = seen.faults.iter().filter(|f| !bitten.contains(&f.id));
+    let without = seen.faults.iter().filter(|f| !effective.contains(&f.id));
     without
         .map(|fault| Violation {
             promise: "run",
@@ -27,13 +27,13 @@ pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tale::Tale;
+    use super::super::history_builder::HistoryBuilder;
     use super::*;
 
     #[test]
     fn a_fault_that_took_effect_is_fine_and_another_one_is_found() {
-        let tale = Tale::begin().fault((1, 2), "process", "kill", &[0]);
-        tale.is_good(check);
+        let builder = HistoryBuilder::begin().fault((1, 2), "process", "kill", &[0]);
+        builder.is_good(check);
         let missed = Event::FaultBegins {
             fault: 77,
             family: "network".to_owned(),
@@ -41,7 +41,8 @@ mod tests {
             replicas: vec![1],
             detail: String::new(),
         };
-        tale.note(5, missed)
+        builder
+            .note(5, missed)
             .is_bad(check, "network isolate had no effect");
     }
 }

@@ -13,7 +13,7 @@ const START_MS: u64 = 1_000_000;
 
 /// A history that is being built. Times are in milliseconds.
 #[derive(Clone, Default)]
-pub(super) struct Tale {
+pub(super) struct HistoryBuilder {
     lines: Vec<Line>,
     calls: u64,
     contents: u64,
@@ -23,7 +23,7 @@ pub(super) struct Tale {
     clock_ahead_ms: u64,
 }
 
-impl Tale {
+impl HistoryBuilder {
     /// A run of three replicas with the usual settings.
     pub(super) fn begin() -> Self {
         Self::default().note(
@@ -139,7 +139,7 @@ impl Tale {
         };
         let evidence = String::new();
         self.note(from, begins)
-            .note(from, Event::FaultBites { fault, evidence })
+            .note(from, Event::FaultTookEffect { fault, evidence })
             .note(to, Event::FaultEnds { fault })
     }
 
@@ -267,7 +267,7 @@ impl Tale {
 
     /// Returns the violations that `check` finds.
     pub(super) fn found(&self, check: Check) -> Vec<Violation> {
-        check(&Seen::of(&self.lines))
+        check(&Seen::index(&self.lines))
     }
 
     /// Asserts that `check` finds no violation.
