@@ -179,7 +179,7 @@ impl World {
 
         let mut result = invariant::check(&state);
         let is_next_step = before.meta.position.0 + 1 == position.0
-            && !History::of(&before).conflicts_with(&History::of(&state));
+            && !History::from_state(&before).conflicts_with(&History::from_state(&state));
         if is_next_step {
             result = result.and_then(|()| invariant::check_step(&before, &state));
         }
@@ -295,7 +295,8 @@ impl World {
         let opposes = |other: &Evidence| {
             other.loss.is_some()
                 || is_corrupt(&other.state)
-                || History::of(&other.state).conflicts_with(&History::of(&own.state))
+                || History::from_state(&other.state)
+                    .conflicts_with(&History::from_state(&own.state))
         };
         let agrees = |voter: &&ReplicaId| {
             let evidence = self.machines.iter().map(|machine| &machine.evidence);

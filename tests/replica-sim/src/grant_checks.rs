@@ -43,7 +43,7 @@ impl World {
             };
             match settled.end {
                 TicketEnd::Committed(_) if request.committed_in.is_none() => {
-                    request.committed_in = Some(History::of(state));
+                    request.committed_in = Some(History::from_state(state));
                 }
                 TicketEnd::Abandoned if request.has_rotated && self.is_journal_binding(request) => {
                     let grant = request.grant.0;

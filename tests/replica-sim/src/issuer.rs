@@ -306,7 +306,7 @@ impl Minter for IssuerClient {
             grant: order.credential.provider,
             machine: self.host.index,
             sent_at: now(),
-            history: History::of(&state),
+            history: History::from_state(&state),
             is_announced_retry: refresh.is_some_and(|refresh| refresh.lost.is_some()),
             has_rotated: false,
             journalled_at: None,

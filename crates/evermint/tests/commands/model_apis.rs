@@ -365,7 +365,8 @@ fn claude(call: &Call, model: &str, action: &str) -> Option<Answer> {
     let mut members = body.as_object()?.keys().map(String::as_str);
     let compacts = call.header("anthropic-beta").contains(COMPACTION_BETA);
     let unknown = members.find(|name| {
-        !(compacts && *name == "compaction") && !MEMBERS.split(' ').any(|known| known == *name)
+        let is_known = MEMBERS.split(' ').any(|known| known == *name);
+        !(is_known || compacts && *name == "compaction")
     });
     // `scope` is removed for Vertex AI by [litellm].
     let scope = body.pointer("/system/0/cache_control/scope");

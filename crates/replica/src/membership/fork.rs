@@ -54,7 +54,7 @@ pub(crate) fn check(
         None => Ok(()),
         Some((_, peer)) => Err(Error::Forked {
             others: replica_list(opponents.iter().copied()),
-            comparison: compare(&History::of(state), committed, peer),
+            comparison: compare(&History::from_state(state), committed, peer),
         }),
     }
 }
@@ -67,7 +67,7 @@ pub(crate) fn led_without(
     findings: &Findings,
 ) -> Error {
     let comparison = match strangers.iter().find_map(|id| findings.histories.get(id)) {
-        Some(peer) => compare(&History::of(state), committed, peer),
+        Some(peer) => compare(&History::from_state(state), committed, peer),
         None => "This replica continued from a copy that was made before the others joined, and \
                  cannot reach them to compare the changes"
             .to_owned(),

@@ -182,7 +182,7 @@ impl<'a> Survey<'a> {
         peer.conflicts |= peer
             .committed
             .is_some_and(|id| self.trust.log.rules_out(id));
-        peer.conflicts |= History::of(state).conflicts_with(&peer.history);
+        peer.conflicts |= History::from_state(state).conflicts_with(&peer.history);
         peer.conflicts &= !has_defect(Defect::FollowsAnyHistory);
         Some(peer)
     }
@@ -231,7 +231,7 @@ pub(crate) fn respond(local: &Local, request: &wire::HistoryRequest) -> wire::Hi
 
     wire::HistoryResponse {
         committed: log.committed().map(to_wire),
-        history: encode(&History::of(&local.views.state())).into(),
+        history: encode(&History::from_state(&local.views.state())).into(),
         conflicts,
         voters: voters.into_iter().map(|id| id.0).collect(),
         caller_address: caller.and_then(|id| local.address(id)).unwrap_or_default(),

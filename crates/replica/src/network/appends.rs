@@ -181,7 +181,7 @@ async fn send_all(
         // A stream goes to one process, so one comparison of the histories is enough.
         if is_first {
             is_first = false;
-            message.history = encode(&History::of(&link.views.state())).into();
+            message.history = encode(&History::from_state(&link.views.state())).into();
         }
 
         let previous = append.prev_log_id;

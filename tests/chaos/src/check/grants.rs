@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::Violation;
-use super::seen::{Made, Seen};
+use super::seen::{OperatorCall, Seen};
 use crate::history::{Call, Event};
 
 /// The operator that creates new grants for credentials that have lost theirs.

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 use super::Violation;
-use super::seen::{Made, Outcome, Seen};
+use super::seen::{OperatorCall, Outcome, Seen};
 use crate::history::{Answer, Call, Nanos};
 
 /// Maximum number of checked calls of one register.

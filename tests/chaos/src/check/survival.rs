@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Violation;
-use super::seen::{Made, Seen};
+use super::seen::{OperatorCall, Seen};
 use crate::history::{Call, Event, Nanos};
 
 pub(super) fn check(seen: &Seen<'_>) -> Vec<Violation> {

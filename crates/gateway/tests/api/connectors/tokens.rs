@@ -350,12 +350,12 @@ async fn an_app_reports_a_refused_token_and_gets_the_next_one_or_learns_of_the_e
 
 #[tokio::test]
 async fn a_read_retries_a_refused_reusable_grant_and_waits_for_the_result() {
-    let mut connector = super::request("calendar");
-    connector.refresh.as_mut().unwrap().replay = Some(evermint_proto::v1::ReplayPolicy {
-        kind: evermint_proto::v1::replay_policy::Kind::Safe.into(),
+    let mut connector = request("calendar");
+    connector.refresh.as_mut().unwrap().replay = Some(v1::ReplayPolicy {
+        kind: v1::replay_policy::Kind::Safe.into(),
         grace_ms: 0,
     });
-    let w = World::with(connector, crate::harness::config()).await;
+    let w = World::with(connector, config()).await;
     done(w.import(&["ann"]).await);
 
     w.issuer.refuse_all(true);

@@ -139,7 +139,12 @@ impl Replica for ServerState {
         let received = receiving.await;
         let data =
             received.map_err(|_| Status::deadline_exceeded("the snapshot took too long"))??;
-        check_history(local, header.vote, header.last, Some(History::of(&data.0)))?;
+        check_history(
+            local,
+            header.vote,
+            header.last,
+            Some(History::from_state(&data.0)),
+        )?;
         if let Some(end) = meta.last_log_id {
             discard_superseded_entries(local, vote, end).await?;
         }
@@ -381,7 +386,9 @@ fn check_history(
     let conflicts = local
         .trust
         .is_contradicted_by(&leader, ids.into_iter().map(from_wire))
-        || history.is_some_and(|theirs| theirs.conflicts_with(&History::of(&local.views.state())));
+        || history.is_some_and(|theirs| {
+            theirs.conflicts_with(&History::from_state(&local.views.state()))
+        });
 
     if conflicts && !has_defect(Defect::FollowsAnyHistory) {
         local.trust.suspicion.notify_one();
