@@ -316,16 +316,25 @@ fn grant_token(app: &AppState, credential: &Credential, minted: &Minted) -> Opti
 
 /// Some issuers return the same token until it expires. The repetition does not extend its lifetime, whatever the response says.
 fn cap_repeated_token(app: &AppState, credential: &Credential, mut minted: Minted) -> Minted {
-    let key = &credential.id.key;
     let Some((value, ticket)) = credential.value.as_ref().zip(credential.ticket()) else {
         return minted;
     };
 
-    let current = value.outputs.get(key).and_then(|sealed| {
-        let context = Context::value(&credential.id, key);
-        app.keyring().open(&context, sealed).ok()
+    let is_current = |key, new: &Secret| {
+        let current = value.outputs.get(key).and_then(|sealed| {
+            let context = Context::value(&credential.id, key);
+            app.keyring().open(&context, sealed).ok()
+        });
+        current.is_some_and(|current| current.expose() == new.expose())
+    };
+
+    // An AWS session is new if its session token is, even with the same access key id.
+    let mut outputs = credential.refresh.iter().flat_map(|r| &r.config.outputs);
+    let has_new_output = outputs.any(|(name, key)| {
+        let new = minted.extra_outputs.get(name);
+        new.is_some_and(|new| !is_current(key, new))
     });
-    let is_repeated = current.is_some_and(|current| current.expose() == minted.token.expose());
+    let is_repeated = is_current(&credential.id.key, &minted.token) && !has_new_output;
 
     if is_repeated && let Some(end) = value.expires_at {
         let left = end.since(ticket.granted_at);

@@ -7,19 +7,27 @@ const LAYOUT: &str = "{about-with-newline}\n{usage-heading} {usage}\n\n{all-args
 
 /// Stops clap from wrapping the examples of `command` and of its subcommands.
 ///
-/// clap wraps the text after the options, but prints the text of a template unchanged. The examples, which begin at the
-/// first indented line, therefore move into the template.
+/// clap wraps the text after the options, but prints the text of a template unchanged. The text from the first example
+/// on therefore moves into the template.
 pub(crate) fn with_unwrapped_examples(command: Command) -> Command {
     let command = command.mut_subcommands(with_unwrapped_examples);
 
     let text = command.get_after_help().map(ToString::to_string);
-    let Some((introduction, examples)) = text.as_ref().and_then(|text| text.split_once("\n  "))
-    else {
+    let text = text.unwrap_or_default();
+    let lines: Vec<_> = text.lines().collect();
+    let Some(first_example) = lines.iter().position(|line| is_example(line)) else {
         return command;
     };
+
+    let (introduction, examples) = lines.split_at(first_example);
     command
-        .after_help(introduction.to_owned())
-        .help_template(format!("{LAYOUT}\n  {examples}"))
+        .after_help(introduction.join("\n"))
+        .help_template(format!("{LAYOUT}\n{}", examples.join("\n")))
+}
+
+/// Examples are indented. So is a sample of JSON, whose braces a template would take for placeholders.
+fn is_example(line: &str) -> bool {
+    line.starts_with("  ") && !line.starts_with("  {")
 }
 
 #[cfg(test)]
@@ -36,7 +44,7 @@ mod tests {
         let text = original.get_after_help().map(ToString::to_string);
         let text = text.unwrap_or_default();
 
-        let examples: Vec<_> = text.lines().filter(|line| line.starts_with("  ")).collect();
+        let examples: Vec<_> = text.lines().filter(|line| is_example(line)).collect();
         for line in &examples {
             let is_printed = help.lines().any(|printed| printed == *line);
             assert!(is_printed, "{line}\nis not a line of:\n{help}");

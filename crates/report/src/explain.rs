@@ -202,7 +202,10 @@ impl Explanation {
             }
             ("", WaitsFor::Owner) => "`evermint doctor` checks the replicas",
             ("", WaitsFor::LostReplica) => "start that replica again, with its disk",
-            ("", _) => "none needed; to mint now, run `evermint provider refresh rotate`",
+            ("", _) if !self.refresh.cause.is_empty() => {
+                "remove the cause, and the mint is retried; to retry now, run `evermint provider rotate NAME`"
+            }
+            ("", _) => "none needed; to mint now, run `evermint provider rotate NAME`",
             (remedy, _) => remedy,
         }
     }

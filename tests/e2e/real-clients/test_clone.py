@@ -55,7 +55,8 @@ def test_the_program_cannot_damage_the_users_objects(laptop):
 
 
 @pytest.mark.parametrize(
-    "script", ["echo 2 > web/page; git stash -q", "git worktree add -q second", "rm -rf .git; touch work"]
+    "script",
+    ["echo 2 > web/page; git stash -q", "git tag v1", "git worktree add -q second", "rm -rf .git; touch work"],
 )
 def test_a_clone_with_work_that_cannot_be_fetched_is_kept_and_hidden_from_later_runs(laptop, script):
     output = laptop.run(isolated(script, "--clone"))

@@ -61,7 +61,7 @@ impl Existing {
                     )));
                 }
                 let login = source.current_login().await;
-                Some(login.map_err(|error| error.context(nothing_found(profile, &found)))?)
+                Some(login.inspect_err(|_| note(&nothing_found(profile, &found)))?)
             }
             (Some(source), Some(_)) if source.takes(options) => {
                 follow_user_file(source, &found).await

@@ -98,6 +98,7 @@ impl Operator {
         let token = std::fs::read_to_string(self.site.path().join("token")).unwrap();
         let client = Client::builder()
             .endpoints([&self.site.url])
+            .enforces_destinations()
             .sandbox_token(token.trim());
         let client = client.workspace(workspace).sandbox("s").build().unwrap();
         let agent = Agent::start(config, client).await.unwrap();

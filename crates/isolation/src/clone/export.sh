@@ -18,6 +18,7 @@ new_commits=$(printf '%s\n' "$known" | git rev-list --count --branches --stdin)
 [ "$new_commits" = 0 ] || printf '%s\n' "$known" | git bundle create - --branches --stdin
 
 # This work is in no branch.
+[ "$(git for-each-ref refs/tags)" = "$(cat .git/evermint-tags)" ] || exit 3
 if [ -n "$has_new_repository" ] || [ -n "$(git stash list)" ] || [ -d .git/worktrees ] || [ -d .git/modules ]; then
     exit 3
 fi

@@ -119,7 +119,7 @@ impl PrivateClone {
             Ok((Exported::OnlyBranches, branches)) => {
                 warn_of_kept_clone(
                     &self.dir,
-                    "it has a stash, a worktree or a nested repository",
+                    "it has a new tag, a stash, a worktree or a nested repository",
                     warn,
                 );
                 branches
@@ -272,6 +272,12 @@ fn populate(
             fs::create_dir_all(working_dir)?;
         }
     }
+
+    // The export compares the tags with this list, because it fetches only branches.
+    fs::write(
+        git_dir.join("evermint-tags"),
+        in_clone(&["for-each-ref", "refs/tags"])?,
+    )?;
 
     let tips = in_clone(&["rev-list", "--no-walk", "--all"])?;
     Ok(tips.lines().map(|commit| format!("^{commit}\n")).collect())

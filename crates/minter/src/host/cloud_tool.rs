@@ -40,6 +40,7 @@ impl CloudTool {
                 "gcloud auth login",
                 "application-default login",
                 "default credentials were not found",
+                "reauthentication",
             ],
             Self::Az => &["az login", "aadsts"],
             Self::Aws => &[

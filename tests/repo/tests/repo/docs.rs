@@ -7,7 +7,16 @@ use std::path::{Path, PathBuf};
 fn read(path: &Path, extension: &str, found: &mut Vec<(PathBuf, String)>) {
     if path.is_dir() {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        if !["target", "node_modules", "venv", "conda", ".git"].contains(&name.as_ref()) {
+        if ![
+            "target",
+            "node_modules",
+            "venv",
+            "conda",
+            "cloud-tools",
+            ".git",
+        ]
+        .contains(&name.as_ref())
+        {
             for entry in fs::read_dir(path).unwrap() {
                 read(&entry.unwrap().path(), extension, found);
             }

@@ -36,7 +36,13 @@ fn no_test_is_ignored_and_no_code_is_left_for_later() {
         ["tod", "o!("].concat(),
         ["unimple", "mented!("].concat(),
     ];
+    // `.ci/timing` runs the tests with this attribute.
+    let for_timing_step = ["#[ig", "nore = \"depends on timing: "].concat();
+    let timing_step = include_str!("../../../../.ci/timing");
+    assert!(timing_step.contains("--workspace") && timing_step.contains("-- --ignored"));
+
     for (path, text) in all() {
+        let text = text.replace(&for_timing_step, "");
         for word in &banned {
             assert!(!text.contains(word), "{} has {word}", path.display());
         }

@@ -18,6 +18,7 @@ use evermint_core::id::CredentialKey;
 use evermint_core::profile::Profile;
 use evermint_core::strategy::Strategy;
 use evermint_minter::{CloudTool, CommandLine};
+use evermint_process::stdio::note;
 use evermint_proto::v1;
 
 pub(super) use self::source::LoginSource;
@@ -47,7 +48,7 @@ impl CloudLogin {
         )
     }
 
-    /// The tool's settings that `profile` has, and that are not `known` yet.
+    /// The tool's settings that `profile` has, and that are not `known` yet. Reports those that have another value.
     pub(super) fn missing_settings(
         &self,
         profile: &Profile,
@@ -55,11 +56,18 @@ impl CloudLogin {
     ) -> BTreeMap<String, String> {
         let mut missing = BTreeMap::new();
         for (name, value) in &self.settings {
-            if let Some(key) = profile.config.iter().find(|key| key.is_called(name))
-                && !known.keys().any(|name| key.is_called(name))
-                && key.format.check(value).is_ok()
-            {
-                missing.insert(key.name.clone(), value.clone());
+            let key = profile.config.iter().find(|key| key.is_called(name));
+            let Some(key) = key.filter(|key| key.format.check(value).is_ok()) else {
+                continue;
+            };
+
+            match known.iter().find(|(name, _)| key.is_called(name)) {
+                None => drop(missing.insert(key.name.clone(), value.clone())),
+                Some((name, kept)) if kept != value => note(&format!(
+                    "the provider uses {name}={kept}, although {} is set to {value}",
+                    self.tool.program()
+                )),
+                Some(_) => {}
             }
         }
         missing

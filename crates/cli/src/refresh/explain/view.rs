@@ -141,7 +141,7 @@ mod tests {
              token       generation 7, minted 60 s ago\n\
              waits for   the time of its next mint\n\
              owner       replica 2: the leader gave it shard 17, which contains the credential\n\
-             next step   none needed; to mint now, run `evermint provider refresh rotate`\n\
+             next step   none needed; to mint now, run `evermint provider rotate NAME`\n\
              \n\
              Next:\n\
              \x20    in 30 min  the next mint (due)\n\

@@ -55,6 +55,24 @@ fn a_provider_keeps_its_tenant_until_it_is_told_to_switch() {
 }
 
 #[test]
+fn an_aws_session_with_the_same_key_id_has_its_own_expiry() {
+    let user = user_with_az();
+    let aws = r#"#!/bin/sh
+echo "{\"AccessKeyId\": \"same\", \"SecretAccessKey\": \"s\", \"SessionToken\": \"$$\", \"Expiration\": \"$(cat ~/expiry)\"}"
+"#;
+    std::fs::write(user.home.path().join("aws"), aws).unwrap();
+
+    user.expect(
+        "install aws bin/aws; date -u -d '+20 minutes' +%FT%TZ > expiry
+        PATH=$HOME/bin:$PATH evermint provider create work --type bedrock --from-existing
+        date -u -d '+330 minutes' +%FT%TZ > expiry; evermint provider rotate work --wait
+        evermint provider refresh status work",
+        0,
+        "in 5 h",
+    );
+}
+
+#[test]
 fn a_login_is_only_for_the_personal_replica_and_for_one_workspace() {
     let user = user_with_az();
     user.expect(
