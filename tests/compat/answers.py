@@ -71,7 +71,6 @@ audit verify
 """
 # These commands exist from 0.1.2 on.
 LATER_COMMANDS = f"""
-webhook create app --url {IDP}/events
 webhook update app --rotate-secret
 webhook list
 {CONNECTOR}
@@ -167,6 +166,9 @@ def answers(program: Path) -> Iterator[str]:
         replica.add_grant("user")
         yield from _commands(replica, COMMANDS)
         if replica.has_connectors:
+            yield from _commands(replica, f"webhook create app --url {IDP}/events")
+            # The time of the first delivery is part of later answers.
+            eventually("a delivery", lambda: replica.json("webhook list")["webhooks"][0]["delivered_at"] is not None)
             yield from _commands(replica, LATER_COMMANDS)
             yield from _json_api(replica)
         if replica.has_identity:

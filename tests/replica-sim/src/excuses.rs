@@ -6,9 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use evermint_core::id::ReplicaId;
+use evermint_core::id::{ProviderId, ReplicaId};
+use evermint_core::strategy::ReplayPolicy;
 
 use crate::host::{TICK_MS, note, now};
+use crate::workload::CREDENTIALS;
 use crate::world::{Machine, World};
 
 /// A restored replica without peers spends no single-use token for five seconds. The others must have been able to call it for
@@ -31,7 +33,8 @@ pub enum Risk {
     LostMajority,
     /// A restored disk or a clone has started, and no replica with newer data could tell it so in time.
     UnwitnessedCopy,
-    /// A restored replica without `--peers` serves from its old data until another one calls it. It spends no token meanwhile.
+    /// A restored replica without `--peers` serves from its old data until another one calls it. It spends no
+    /// single-use token meanwhile.
     RestoredSettings,
 }
 
@@ -55,11 +58,13 @@ impl Excuses {
     }
 
     /// Whether a risk explains that both sides of a fork have used one grant, which breaks `promise`.
-    pub fn excuse_mints_on_both_sides(&mut self, promise: &'static str) -> bool {
+    pub fn excuse_mints_on_both_sides(&mut self, grant: ProviderId, promise: &'static str) -> bool {
+        let replay = CREDENTIALS[grant.0 as usize];
+        let is_single_use = replay.is_some_and(|policy| policy != ReplayPolicy::Safe);
         let may_mint = self
             .risks
             .iter()
-            .any(|risk| *risk != Risk::RestoredSettings);
+            .any(|risk| *risk != Risk::RestoredSettings || !is_single_use);
         self.excuse_if(may_mint, promise)
     }
 

@@ -22,7 +22,12 @@ impl World {
             let later = &issuers.requests[&complaint.later];
             let mut earlier_histories = earlier.committed_in.iter().chain([&earlier.history]);
             let is_across_fork = earlier_histories.any(|h| h.conflicts_with(&later.history));
-            if !(is_across_fork && self.checks.excuses.excuse_mints_on_both_sides(promise)) {
+            if !(is_across_fork
+                && self
+                    .checks
+                    .excuses
+                    .excuse_mints_on_both_sides(later.grant, promise))
+            {
                 violated(promise, details);
             }
         }
