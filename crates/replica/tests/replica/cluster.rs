@@ -511,7 +511,7 @@ impl Clock for SkipsAnHour {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_learns_from_heartbeats_whether_its_clock_is_ahead_of_the_leader() {
+async fn a_replica_whose_clock_is_ahead_returns_to_the_time_of_the_leader() {
     let homes = [Home::new(), Home::new()];
     let clocks: [Arc<SkipsAnHour>; 2] = Default::default();
     let leader = start(Config {
@@ -529,8 +529,8 @@ async fn a_replica_learns_from_heartbeats_whether_its_clock_is_ahead_of_the_lead
     all_members([&leader, &follower]).await;
 
     clocks[1].0.store(true, Ordering::Relaxed);
-    until("the follower knows that it is ahead", || async {
-        follower.max_clock_lead().filter(|lead| *lead > HOUR / 2)
+    until("the follower has set its time back", || async {
+        (follower.now().since(leader.now()) < HOUR / 2).then_some(())
     })
     .await;
 
