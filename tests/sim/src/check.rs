@@ -521,11 +521,14 @@ impl World {
             let before = healed.newest.get(&c.id).copied().unwrap_or_default();
             // A request that the issuer handled too late has ended the grant, and only the next mint can show that.
             let material = refresh.material.get("refresh_token");
-            let has_ended = material
-                .and_then(|m| RefreshToken::parse(&m.ciphertext))
-                .is_some_and(|t| self.spoiled.contains(&t.family) && !self.issuer.accepts(t));
+            let token = material.and_then(|m| RefreshToken::parse(&m.ciphertext));
+            let rejected = token.filter(|token| !self.issuer.accepts(*token));
+            let has_ended = rejected.is_some_and(|token| self.spoiled.contains(&token.family));
+            // A reusable token is retried forever, so a dead grant never becomes final.
+            let is_dead =
+                refresh.health.is_final || (rejected.is_some() && refresh.is_grant_refused());
             let minted = c.generation.0 > 0 && c.touched > before && !has_ended;
-            !refresh.health.is_final && !minted && derived::blocking_parent(state, c).is_none()
+            !is_dead && !minted && derived::blocking_parent(state, c).is_none()
         };
         let credential = state.credentials.values().find(unsettled)?;
         Some(format!("no mint since everything is well: {credential:?}"))
@@ -554,7 +557,9 @@ impl World {
             }
             return;
         }
-        if (self.spoiled.contains(&token.family) || token.family == MISTYPED) && is_final {
+        if (self.spoiled.contains(&token.family) || token.family == MISTYPED)
+            && (is_final || refresh.is_grant_refused())
+        {
             return;
         }
         self.coverage

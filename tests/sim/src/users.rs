@@ -289,7 +289,9 @@ impl World {
     /// A connection whose next keep-alive will find that its grant has ended.
     pub(crate) fn unsettled_user(&self) -> Option<String> {
         let unaware = self.consensus.state().connection_credentials().find(|c| {
+            // A refused reusable grant stays due, because it is retried.
             c.due().is_some()
+                && !c.refresh.iter().any(|refresh| refresh.is_grant_refused())
                 && stored_token(c).is_some_and(|token| self.spoiled.contains(&token.family))
         });
         unaware.map(|c| format!("{} has not noticed the end of its grant", c.id))
