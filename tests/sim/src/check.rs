@@ -444,12 +444,18 @@ impl World {
             0
         };
         let unsettled = self.unsettled().or_else(|| self.unsettled_user());
-        let bound = if unsettled.is_some() {
-            bound
-        } else {
+        // While the run waits for a revocation, ordinary mints go on. A mint in flight does not undo the recovery.
+        let has_recovered = healed.has_recovered || unsettled.is_none();
+        let bound = if has_recovered {
             bound + backoff
+        } else {
+            bound
         };
         let late = self.now > healed.at + bound;
+        if let Some(healed) = &mut self.healed {
+            healed.has_recovered = has_recovered;
+        }
+
         let open = unsettled.or_else(|| self.undelivered());
         if let Some(open) = open {
             if late {

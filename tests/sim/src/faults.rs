@@ -263,7 +263,11 @@ impl World {
         let credentials = state.credentials.values();
         let newest = credentials.map(|c| (c.id.clone(), c.touched)).collect();
         let at = self.now;
-        self.healed = Some(Healed { at, newest });
+        self.healed = Some(Healed {
+            has_recovered: false,
+            at,
+            newest,
+        });
         self.note(|| "all faults have ended".to_owned());
         self.after(2_000, EventKind::Global(Global::Finish));
     }

@@ -102,6 +102,8 @@ pub(crate) struct Granted {
 
 /// State at the end of the faults, for the final checks.
 pub(crate) struct Healed {
+    /// Whether everything but revocations and events has been seen to work since.
+    pub(crate) has_recovered: bool,
     pub(crate) at: Time,
     /// Last change of each credential before the faults ended.
     pub(crate) newest: BTreeMap<CredentialId, Position>,
