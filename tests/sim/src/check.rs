@@ -436,10 +436,11 @@ impl World {
             + self.config.lost_after
             + 60_000;
 
-        // Only revocations and events get more time, because their backoff grows with the time for which they have failed.
-        // Each can wait about as long as the faults lasted, and the event of a revocation follows the revocation.
+        // Only revocations and events get more time. The backoff of a revocation grows with its attempts, not with time,
+        // so a short run can reach the longest one. An event can wait about as long as the faults lasted.
+        const LONGEST_REVOCATION_BACKOFF_MS: u64 = 512_000;
         let backoff = if self.consensus.state().has(Feature::LastingRevocations) {
-            2 * self.config.duration
+            LONGEST_REVOCATION_BACKOFF_MS + self.config.duration
         } else {
             0
         };
